@@ -91,7 +91,10 @@ class Resends(Case):
 
                 self.answer = lambda _: problem(503, "no-leader")
                 self.assertIsInstance(self.outcome(db.session(), kind, "k"), UnknownOutcomeError)
-                self.assertIsInstance(self.outcome(db, kind, "new"), NotAppliedError)
+                self.assertIsInstance(self.outcome(db, kind, None), NotAppliedError)
+
+                self.answer = lambda _: problem(403, "forbidden")
+                self.assertIsInstance(self.outcome(db, kind, "k"), UnknownOutcomeError)
                 self.assertIsInstance(self.outcome(db, kind, "of-another-process", resend=True), UnknownOutcomeError)
                 self.assertRaisesRegex(ValueError, "resend", self.outcome, db, kind, None, resend=True)
 
@@ -99,9 +102,35 @@ class Resends(Case):
                 self.assertTrue(self.outcome(db, kind, "k").uncertain)
                 self.assertFalse(self.outcome(db, kind, "new").uncertain)
 
+    def test_a_write_with_the_callers_key_may_be_stored_by_another_process(self):
+        for kind in ("command", "transaction", "batch"):
+            for status, code, expected, names_earlier_call in (
+                (503, "no-leader", UnknownOutcomeError, False),
+                (401, "unauthenticated", NotAppliedError, True),
+                (403, "forbidden", NotAppliedError, True),
+                (400, "malformed-body", NotAppliedError, False),
+                (412, "sequence-mismatch", NotAppliedError, False),
+            ):
+                with self.subTest(kind=kind, code=code):
+                    self.answer = lambda _, status=status, code=code: problem(status, code)
+                    error = self.outcome(self.db, kind, "k")
+                    self.assertEqual((type(error), "earlier call" in str(error)), (expected, names_earlier_call))
+                    self.assertNotRegex(str(self.outcome(self.db, kind, None)), "earlier call|unknown")
+
+    def test_a_skipped_command_with_the_callers_key_is_unknown_only_behind_a_transient_failure(self):
+        skipped = {"status": 424, "body": {"code": "skipped", "outcome": "not_applied", "retryable": True}}
+        for status, code, expected in (
+            (503, "no-leader", UnknownOutcomeError),
+            (422, "command-rejected", NotAppliedError),
+        ):
+            results = [{"status": status, "body": problem(status, code).json()}, skipped]
+            self.answer = lambda _, results=results: httpx.Response(200, json={"results": results})
+            outcomes = self.db.batch(Command("account", "a", "Deposit", key=key) for key in ("k0", "k1"))
+            self.assertIsInstance(outcomes[1], expected)
+
     def test_an_interrupted_write_stays_in_doubt(self):
         for kind in ("command", "batch"):
-            self.answer = mock.Mock(side_effect=[KeyboardInterrupt, problem(503, "no-leader")])
+            self.answer = mock.Mock(side_effect=[KeyboardInterrupt, problem(403, "forbidden")])
             with self.assertLogs("phalanx_client", "WARNING"), self.assertRaises(KeyboardInterrupt):
                 self.outcome(self.db, kind, kind)
             self.assertIsInstance(self.outcome(self.db, kind, kind), UnknownOutcomeError)
@@ -114,7 +143,7 @@ class Resends(Case):
     def test_only_the_latest_keys_in_doubt_are_remembered(self):
         self.answer = lose
         self.db.batch(Command("account", "a", "Deposit", key=f"k{number}") for number in range(10_001))
-        self.answer = lambda _: problem(503, "no-leader")
+        self.answer = lambda _: problem(403, "forbidden")
         self.assertIsInstance(self.outcome(self.db, "command", "k0"), NotAppliedError)
         self.assertIsInstance(self.outcome(self.db, "command", "k1"), UnknownOutcomeError)
 

@@ -8,7 +8,7 @@ import type { Condition, Expected, Session } from "./session.js";
 import { Call, type CallSettings, type Transport } from "./transport.js";
 import type { Command, Rejection } from "./types.js";
 import { timestamp } from "./url.js";
-import { type Accepted, type CommandReply, type Rejected, bodyOf, keyOf, noteWrite, unaccepted } from "./writes.js";
+import { type Accepted, type CommandReply, type Rejected, bodyOf, isTransient, keyOf, noteWrite, unaccepted } from "./writes.js";
 
 /** Discriminated by `status`. The last two variants lack `ok`, so an unknown outcome cannot be mistaken for a failure. */
 export type BatchResult<R = Rejection> =
@@ -38,6 +38,8 @@ export interface Item {
 export interface BatchSettings extends CallSettings {
   lasting?: boolean | undefined;
   resend?: boolean | undefined;
+  /** The keys that the caller chose. */
+  callersKeys?: ReadonlySet<string>;
   /**
    * Whether the offline queue sends this batch. If so, the session does not record the replies' sequence numbers as
    * seen by the application, which may never receive them.
@@ -87,12 +89,16 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
   if (settings.turn) await call.waitFor(settings.turn);
   const isInDoubt = (item: Item): boolean => settings.resend === true || transport.session.isInDoubt(item.key);
   const slots = items.map((item): Slot<R> => ({ item, text: itemText(item), isUncertain: isInDoubt(item) }));
-  const fail = (slot: Slot<R>, error: PhalanxError): void => {
-    // These outcomes are stored under a non-expiring idempotency key. An earlier attempt that arrives late gets the
+  const fail = (slot: Slot<R>, error: PhalanxError, isRetryable = false): void => {
+    // These outcomes are stored under a lasting idempotency key. An earlier attempt that arrives late gets the
     // same outcome, so it cannot succeed.
     const isFinal = settings.lasting && (error.code === "command-rejected" || error.code === "sequence-mismatch");
     const { key } = slot.item;
-    const outcome = unaccepted<R>(transport, key, error, !isFinal && (slot.isUncertain || call.isUncertain));
+    const outcome = unaccepted<R>(transport, key, error, {
+      uncertain: !isFinal && (slot.isUncertain || call.isUncertain),
+      isCallersKey: settings.callersKeys?.has(key) ?? false,
+      isTransient: isRetryable || isTransient(error),
+    });
     if (!(outcome instanceof Error)) slot.result = outcome;
     else if (outcome instanceof NotAppliedError) slot.result = { status: "not_applied", key, error: outcome };
     else slot.result = { status: "unknown", key, error: outcome };
@@ -140,7 +146,7 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
     const [cause] = again.values();
     open = cause && (await call.pause(cause)) ? [...again.keys()] : [];
     // When `pause` gives up, it may set `call.isUncertain`, so compute the failed commands' results again.
-    if (open.length === 0) for (const [slot, error] of again) fail(slot, error);
+    if (open.length === 0) for (const [slot, error] of again) fail(slot, error, true);
   }
   return slots.flatMap((slot) => slot.result ?? []);
 }

@@ -27,11 +27,11 @@ import { Subscription } from "./worker.js";
 import { type Accepted, type CommandReply, type Rejected, type WriteOptions, bodyOf, dryReply, noteWrite, write } from "./writes.js";
 
 export interface BatchOptions extends CallOptions {
-  /** Makes the idempotency keys permanent, and stores rejections under them. */
+  /** Stores rejections under the idempotency keys too, and keeps the keys whatever retention the nodes have. */
   lasting?: boolean | undefined;
   /**
-   * Set this if another client or process may already have sent these keys. A failure is then reported as an unknown
-   * outcome, because that earlier request may have been stored.
+   * Set this if another client or process has sent these keys without learning the outcome. Every failure is then an
+   * unknown outcome, and a rejection is `uncertain`.
    */
   resend?: boolean | undefined;
   /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
@@ -112,11 +112,13 @@ export class Client<Api = unknown> extends Handle {
   ): Promise<BatchResult<RejectionOf<Api, AggregateType<Api>>>[]> {
     const { signal, lasting, resend, ordered = this.#transport.settings.ordered } = options;
     const { pending, order, session } = this.#transport;
-    const items = (commands as readonly (Command & ItemOptions)[]).map((command) => itemOf(session, command, resend));
+    const given = commands as readonly (Command & ItemOptions)[];
+    const items = given.map((command) => itemOf(session, command, resend));
+    const callersKeys = new Set(given.flatMap((command) => command.key ?? []));
     const turn = order.turn(ordered ? items : []);
     const added = items.map((item) => pending.add(item, resend || session.isInDoubt(item.key) ? 0 : Date.now()));
     try {
-      const results = await sendBatch<never>(this.#transport, items, { signal, lasting, resend, turn });
+      const results = await sendBatch<never>(this.#transport, items, { signal, lasting, resend, callersKeys, turn });
       for (const [index, result] of results.entries()) {
         const aggregates = ordered ? items.slice(index, index + 1) : [];
         if (result.status === "accepted") {

@@ -44,14 +44,14 @@ export class PhalanxError extends Error {
 
 /**
  * The write failed: none of its attempts has stored anything, and none will. As far as this client knows, no earlier
- * call with the same key has an unknown outcome.
+ * call with the same key has an unknown outcome. If another process may have stored one, the message says so.
  */
 export class NotAppliedError extends PhalanxError {
   override name = "NotAppliedError";
   readonly key: string;
 
-  constructor(key: string, last: PhalanxError) {
-    super(last.code, `not applied: ${last.message}`, last);
+  constructor(key: string, last: PhalanxError, mayBeRepeat = false) {
+    super(last.code, `not applied${mayBeRepeat ? `, but an earlier call with the key ${key} may be stored` : ""}: ${last.message}`, last);
     this.key = key;
   }
 }

@@ -1,6 +1,7 @@
 // The options of a client, and their defaults.
 
 import type { PhalanxError } from "./errors.js";
+import { IS_BROWSER } from "./live/crowding.js";
 import { checkAtLeast } from "./time.js";
 
 /**
@@ -17,7 +18,10 @@ export interface ClientOptions {
   positions?: string | undefined;
   /** Returns integers beyond ±(2^53 − 1) as `bigint`. Without this option, they cause an `unsafe-integer` error. */
   bigint?: boolean | undefined;
-  /** Whether commands, batches and transactions are `ordered` unless they specify otherwise. Default false. */
+  /**
+   * Whether commands, batches and transactions are `ordered` unless they specify otherwise. Default true in a browser,
+   * where one person makes the calls, and false on a server, whose callers have no order.
+   */
   ordered?: boolean | undefined;
   /** Sends writes and fresh reads to their shard's leader, if it is among `urls`. Default true. */
   followLeaders?: boolean | undefined;
@@ -70,7 +74,7 @@ export function settingsOf(options: ClientOptions): Settings {
     urls,
     token: options.token,
     bigint: options.bigint ?? false,
-    ordered: options.ordered ?? false,
+    ordered: options.ordered ?? IS_BROWSER,
     followLeaders: options.followLeaders ?? true,
     retryForMs,
     timeoutMs,

@@ -12,11 +12,14 @@ import { PROBLEM_MEMBERS, type Rejection } from "./types.js";
 import { type Query, timestamp, withQuery } from "./url.js";
 
 export interface WriteOptions extends CallOptions {
-  /** The idempotency key; random by default. Reuse an `UnknownOutcomeError`'s key to learn the outcome. */
+  /**
+   * The idempotency key; random by default. Reuse an `UnknownOutcomeError`'s key to learn the outcome. With your own
+   * key, a transient failure is an unknown outcome, because an earlier call may be stored.
+   */
   key?: string | undefined;
   /**
-   * Set this if another client or process may already have sent this `key`. A failure is then reported as an unknown
-   * outcome, because that earlier request may have been stored.
+   * Set this if another client or process has sent this `key` without learning the outcome. Every failure is then an
+   * unknown outcome, and a rejection is `uncertain`.
    */
   resend?: boolean | undefined;
   /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
@@ -129,8 +132,10 @@ export async function write<T extends object, R>(
     return transport.trapped({ ...accepted, ok: true, status: "accepted", key, replayed });
   } catch (error) {
     if (!(error instanceof PhalanxError)) throw error;
-    if (call.isUncertain && !dryRun) transport.order.doubt(ordered, key);
-    const result = unaccepted<R>(transport, key, error, call.isUncertain && !dryRun);
+    const uncertain = call.isUncertain && !dryRun;
+    const isCallersKey = options.key !== undefined && !dryRun;
+    const result = unaccepted<R>(transport, key, error, { uncertain, isCallersKey, isTransient: isTransient(error) });
+    if (uncertain || result instanceof UnknownOutcomeError) transport.order.doubt(ordered, key);
     if (result instanceof Error) throw result;
     return transport.trapped(result);
   } finally {
@@ -139,18 +144,35 @@ export async function write<T extends object, R>(
   }
 }
 
+/** What is known about a write that was not accepted. */
+interface Circumstances {
+  /** Whether an attempt with this key is known to be unanswered. */
+  uncertain: boolean;
+  /** Whether the caller chose the key, so that another process may have stored the write. */
+  isCallersKey: boolean;
+  isTransient: boolean;
+}
+
+/** Whether sending the write again may give an outcome. A skipped command shares the fate of the one before it. */
+export function isTransient(error: PhalanxError): boolean {
+  return error.code === "cancelled" || (error.retryable && error.code !== "skipped");
+}
+
 /** The outcome of a write whose last attempt ended with `error`. */
 export function unaccepted<R>(
   transport: Transport,
   key: string,
   error: PhalanxError,
-  uncertain: boolean,
+  circumstances: Circumstances,
 ): Rejected<R> | NotAppliedError | UnknownOutcomeError {
-  const { problem } = error;
+  const { problem, status } = error;
+  const { uncertain, isCallersKey } = circumstances;
   if (uncertain) transport.session.doubt(key);
   if (error.code === "position-unknown") transport.session.dropOldPositions();
   if (problem?.code !== "command-rejected") {
-    return uncertain ? new UnknownOutcomeError(key, error) : new NotAppliedError(key, error);
+    if (uncertain || (isCallersKey && circumstances.isTransient)) return new UnknownOutcomeError(key, error);
+    // No call of a malformed write was stored, and a node looks the key up before it checks a condition.
+    return new NotAppliedError(key, error, isCallersKey && status !== 400 && status !== 412);
   }
   return { ok: false, status: "rejected", key, rejection: rejectionOf(problem) as R, uncertain, problem };
 }

@@ -83,7 +83,7 @@ class Client:
                 name, _, value = line.decode(errors="replace").rstrip("\n").partition(": ")
                 fields[name] = value
                 if line == b"\n":
-                    if "data" in fields and fields.get("event") != "error":
+                    if "data" in fields and fields.get("event") not in ("checkpoint", "error"):
                         yield fields.get("event", ""), fields.get("id", ""), parse(fields["data"])
                     fields = {}
 

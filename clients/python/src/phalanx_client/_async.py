@@ -114,7 +114,7 @@ class AsyncClient:
     ) -> list[BatchResult]:
         """Sends up to 1,000 commands, not atomically, and returns a result for each. Check every `ok`.
 
-        With `lasting`, idempotency keys never expire, and store rejections too. `resend` is as for `send`.
+        With `lasting`, the keys store rejections too, and outlast any retention. `resend` is as for `send`.
         """
         return await _commands.send_batch(self._cluster, self._positions, list(commands), lasting, resend)
 
@@ -214,10 +214,11 @@ class AsyncAggregate:
         `if_match` is a `version`, a `sequence_number` from this library, or 0 for "does not exist". `wait` waits
         that many seconds for the command's effects. `state` adds the state after the command to the result.
         `event_data` adds each event's `data`, such as an id that the server made.
-        Set `resend` if another client or process may have sent this `key`. A failure is then reported as an
-        unknown outcome, because that earlier request may have been stored.
+        With your own `key`, a transient failure is an unknown outcome, because an earlier call may be stored.
+        Set `resend` if another client or process has sent this `key` without learning the outcome. Every failure
+        is then an unknown outcome, and a rejection is `uncertain`.
 
-        Raises `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if the command may be stored.
+        Raises `NotAppliedError` if this call stored nothing, and `UnknownOutcomeError` if the command may be stored.
         After a cancellation or `KeyboardInterrupt`, pass the exception to `unknown_outcome`.
         """
         path = f"{self._path}/commands/{segment(command)}"

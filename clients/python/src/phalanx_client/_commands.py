@@ -1,6 +1,7 @@
 """Commands, transactions and batches, and their outcomes.
 
-Invariant: if an earlier attempt may have been applied, any result but success is reported as uncertain.
+Invariant: if an earlier attempt may have been applied, any result but success is reported as uncertain. If the caller
+chose the key, so is a transient failure, because another process may have stored the write.
 """
 
 import re
@@ -35,7 +36,7 @@ T = TypeVar("T")
 BatchResult: TypeAlias = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
 """The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
 
-# With a non-expiring idempotency key, the node stores these failures. They are final: an earlier attempt
+# With a lasting idempotency key, the node stores these failures. They are final: an earlier attempt
 # that arrives late gets the same failure.
 _LASTING_CODES = ("command-rejected", "sequence-mismatch")
 _PROBLEM_MEMBERS = frozenset(
@@ -79,7 +80,8 @@ def keyed_request(
     if occurred_at is not None:
         headers["Phalanx-Occurred-At"] = timestamp(occurred_at)
     query = [] if wait is None else [("wait", duration(wait))]
-    return Request("POST", path, query, headers, encode({} if body is None else body), wait or 0)
+    content = encode({} if body is None else body)
+    return Request("POST", path, query, headers, content, wait or 0, has_callers_key=key is not None)
 
 
 async def send_command(
@@ -112,7 +114,7 @@ async def _send(
     request = replace(request, shard_key=shard_key_of(aggregates[0]) if aggregates else ANY_SHARD)
     call, key = Call(cluster), request.headers["Idempotency-Key"]
     call.in_doubt = resend or key in cluster.keys_in_doubt
-    with _unknown_if_interrupted(cluster, [key], lambda: call.in_doubt):
+    with _unknown_if_interrupted(cluster, [key], lambda: call.in_doubt, request.has_callers_key):
         async with cluster.turn(aggregates):
             # Check again: a write queued before this one may have used the same key, with an unknown
             # outcome.
@@ -120,7 +122,15 @@ async def _send(
             result = await call.fetch(request, lambda reply: parse(key, reply))
             if not isinstance(result, Failure):
                 return result
-            refused = _refused(cluster, positions, key, result, call.in_doubt)
+            refused = _refused(
+                cluster,
+                positions,
+                key,
+                result,
+                in_doubt=call.in_doubt,
+                is_callers_key=request.has_callers_key,
+                is_transient=result.is_transient,
+            )
     if isinstance(refused, Rejected):
         return refused
     raise refused
@@ -149,7 +159,14 @@ def _accepted(positions: Positions, key: str, reply: Reply) -> Accepted:
 
 
 def _refused(
-    cluster: Cluster, positions: Positions, key: str, failure: Failure, in_doubt: bool
+    cluster: Cluster,
+    positions: Positions,
+    key: str,
+    failure: Failure,
+    *,
+    in_doubt: bool,
+    is_callers_key: bool,
+    is_transient: bool,
 ) -> Rejected | NotAppliedError | UnknownOutcomeError:
     if in_doubt:
         cluster.doubt(key)
@@ -160,7 +177,10 @@ def _refused(
         fields = {name: value for name, value in problem.body.items() if name not in _PROBLEM_MEMBERS}
         rejection = Rejection(str(problem.body.get("rejection")), problem.detail, fields)
         return Rejected(key, rejection, problem, uncertain=in_doubt)
-    if not in_doubt:
+    if not in_doubt and not (is_callers_key and is_transient):
+        # No call of a malformed write was stored, and a node looks the key up before it checks a condition.
+        if is_callers_key and failure.status not in (400, 412):
+            failure = replace(failure, message=f"{failure.message}; an earlier call with the key {key} may be stored")
         return failure.error([key])
     unknown = UnknownOutcomeError(_unknown_message([key], failure.message), failure.problem, [key])
     unknown.__cause__ = failure.cause
@@ -173,14 +193,17 @@ def _unknown_message(keys: Sequence[str], cause: str) -> str:
 
 
 @contextmanager
-def _unknown_if_interrupted(cluster: Cluster, keys: Sequence[str], in_doubt: Callable[[], bool]) -> Iterator[None]:
+def _unknown_if_interrupted(
+    cluster: Cluster, keys: Sequence[str], in_doubt: Callable[[], bool], has_callers_key: bool
+) -> Iterator[None]:
     try:
         yield
     except BaseException as error:
-        if not in_doubt():
+        if in_doubt():
+            for key in keys:
+                cluster.doubt(key)
+        elif isinstance(error, Exception) or not has_callers_key:
             raise
-        for key in keys:
-            cluster.doubt(key)
         unknown = UnknownOutcomeError(_unknown_message(keys, repr(error)), keys=keys)
         if isinstance(error, Exception):
             raise unknown from error
@@ -196,6 +219,7 @@ class _Item:
     json: bytes
     result: Accepted | Failure
     in_doubt: bool
+    is_callers_key: bool
 
 
 def _batch_item(cluster: Cluster, command: Command, resend: bool) -> _Item:
@@ -205,7 +229,7 @@ def _batch_item(cluster: Cluster, command: Command, resend: bool) -> _Item:
         members["occurred_at"] = timestamp(command.occurred_at)
     in_doubt = resend or key in cluster.keys_in_doubt
     aggregate = (command.aggregate_type, id_of(command.aggregate_id))
-    return _Item(aggregate, key, encode(members), Failure("not sent"), in_doubt)
+    return _Item(aggregate, key, encode(members), Failure("not sent"), in_doubt, command.key is not None)
 
 
 def _to_repeat(items: Sequence[_Item]) -> list[tuple[_Item, Failure]]:
@@ -237,7 +261,8 @@ async def send_batch(
     def is_any_stored() -> bool:
         return call.in_doubt or any(item.in_doubt or isinstance(item.result, Accepted) for item in items)
 
-    with _unknown_if_interrupted(cluster, [item.key for item in items], is_any_stored):
+    has_callers_key = any(item.is_callers_key for item in items)
+    with _unknown_if_interrupted(cluster, [item.key for item in items], is_any_stored, has_callers_key):
         async with cluster.turn(item.aggregate for item in items):
             for item in items:
                 item.in_doubt |= item.key in cluster.keys_in_doubt
@@ -264,12 +289,25 @@ async def send_batch(
                     raise answer.error()
                 if not await call.should_retry(request, answer):
                     break
-            return [
-                it.result
-                if isinstance(it.result, Accepted)
-                else _refused(cluster, positions, it.key, it.result, it.in_doubt)
-                for it in items
-            ]
+            return _results(cluster, positions, items)
+
+
+def _results(cluster: Cluster, positions: Positions, items: Sequence[_Item]) -> list[BatchResult]:
+    retryable = {(item.aggregate, item.key) for item, _ in _to_repeat(items)}
+    return [
+        it.result
+        if isinstance(it.result, Accepted)
+        else _refused(
+            cluster,
+            positions,
+            it.key,
+            it.result,
+            in_doubt=it.in_doubt,
+            is_callers_key=it.is_callers_key,
+            is_transient=it.result.is_transient or (it.aggregate, it.key) in retryable,
+        )
+        for it in items
+    ]
 
 
 def transaction_body(items: Sequence[Command | Condition]) -> dict[str, Any]:

@@ -151,6 +151,8 @@ class Request:
     shard_key: str | None = None
     # The timelines of the `if_match` values, sent as one header line each. The node must accept all of them.
     timelines: Sequence[int] = ()
+    # Whether the caller chose the idempotency key, so that another process may have stored the write.
+    has_callers_key: bool = False
 
     @property
     def route(self) -> str:
@@ -190,6 +192,11 @@ class Failure:
     def is_not_serving(self) -> bool:
         """Whether the node's cluster refuses requests, as a standby or because it was sealed for a switch to one."""
         return self.code in ("standby", "sealed")
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether sending the write again may give an outcome. A skipped command shares the fate of the one before."""
+        return self.status is None or (self.is_retryable and self.code != "skipped")
 
     def error(self, keys: Sequence[str] = ()) -> NotAppliedError:
         kind = PositionUnknownError if self.code == "position-unknown" else NotAppliedError
