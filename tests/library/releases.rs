@@ -140,7 +140,7 @@ fn an_aggregate_of_which_nothing_is_left_exists_all_the_same() {
     let state = watcher.told();
     assert_eq!(
         state.json()["sequence_number"],
-        watcher.last_id.parse::<u64>().unwrap()
+        watcher.last_sequence_number()
     );
     let mut watcher = Stream::open(node.address, watch, Some(&watcher.last_id));
     let taken = to("b", "Open", &json!({"name": "bob"})).header("If-None-Match", "*");

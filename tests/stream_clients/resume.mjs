@@ -36,9 +36,9 @@ const proxy = net.createServer(async (client) => {
 await once(proxy.listen(0, "127.0.0.1"), "listening");
 
 const targets = {
-  events: "/v1/events?after=now&checkpoints=true",
+  events: "/v1/events?after=now",
   watch: `/v1/aggregates/account/${account}/watch`,
-  changes: `/v1/views/accounts/changes?id=${account}&checkpoints=true`,
+  changes: `/v1/views/accounts/changes?id=${account}`,
 };
 for (const [name, target] of Object.entries(targets)) {
   const source = new EventSource(`http://127.0.0.1:${proxy.address().port}${target}`);

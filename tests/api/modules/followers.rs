@@ -19,27 +19,27 @@ fn an_open_watch_gets_the_state_of_new_code_if_it_differs() {
         let message = watch.told();
         json!([
             message.kind,
-            watch.last_id,
+            watch.last_sequence_number(),
             message.json()["state"]["total"]
         ])
     };
     let (mut watch, mut resumed) = (open(None), open(Some("1")));
-    assert_eq!(next(&mut watch), json!(["state", "1", 5]));
+    assert_eq!(next(&mut watch), json!(["state", 1, 5]));
 
     let raised = format!("t.stateVersion = 2; {TIMES_100}");
     site.deploy("tally", &tally("tally", &raised));
-    assert_eq!(next(&mut watch), json!(["state", "1", 500]));
-    assert_eq!(next(&mut resumed), json!(["state", "1", 500]));
+    assert_eq!(next(&mut watch), json!(["state", 1, 500]));
+    assert_eq!(next(&mut resumed), json!(["state", 1, 500]));
 
     site.deploy(
         "tally",
         &tally("tally", &format!("{raised} // The same states.")),
     );
     site.add("tally/a", 1);
-    assert_eq!(next(&mut watch), json!(["change", "2", 600]));
+    assert_eq!(next(&mut watch), json!(["change", 2, 600]));
 
     site.deploy("tally?refold=true", &tally("tally", "t.stateVersion = 2;"));
-    assert_eq!(next(&mut watch), json!(["state", "2", 6]));
+    assert_eq!(next(&mut watch), json!(["state", 2, 6]));
 }
 
 #[test]

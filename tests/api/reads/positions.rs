@@ -11,7 +11,7 @@ use harness::sse::Stream;
 use crate::cases::{Fixture, assert_problem};
 
 const EVENTS: &str = "/v1/events";
-const WATCH: &str = "/v1/aggregates/account/a/watch?checkpoints=true";
+const WATCH: &str = "/v1/aggregates/account/a/watch";
 const CHANGES: &str = "/v1/views/accounts/changes";
 
 /// An event's position, and its SSE id on each kind of stream.

@@ -36,8 +36,8 @@ fn the_state_comes_first_and_then_each_change_with_the_state_after_it() {
     assert!(stream.head.contains("content-type: text/event-stream"));
     let first = stream.told();
     assert_eq!(
-        (first.kind.as_str(), stream.last_id.as_str()),
-        ("state", "2")
+        (first.kind.as_str(), stream.last_sequence_number()),
+        ("state", 2)
     );
     let mut fresh = fixture.send(&client::fresh("w-1")).json();
     fresh
@@ -51,8 +51,8 @@ fn the_state_comes_first_and_then_each_change_with_the_state_after_it() {
     let at = client::expect_success(http, &client::deposit("w-1", 7)).json();
     let change = stream.told();
     assert_eq!(
-        (change.kind.as_str(), stream.last_id.as_str()),
-        ("change", "3")
+        (change.kind.as_str(), stream.last_sequence_number()),
+        ("change", 3)
     );
     fresh = fixture.send(&client::fresh("w-1")).json();
     let told = change.json();

@@ -73,7 +73,7 @@ fn watched(address: SocketAddr, target: &str, mut seen: u64, last: u64) -> Vec<u
             for event in message.json()["events"].as_array().expect("events") {
                 numbers.push(event["sequence_number"].as_u64().expect("a number"));
             }
-            seen = stream.last_id.parse().expect("a number");
+            seen = stream.last_sequence_number();
         }
     }
     numbers

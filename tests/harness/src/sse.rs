@@ -28,7 +28,10 @@ pub struct Stream {
 pub struct Message {
     /// Its `event` field; empty when it has none.
     pub kind: String,
+    /// Empty for a `checkpoint`, which moves only the id.
     pub data: String,
+    /// The data of a `checkpoint`.
+    pub checkpoint: Option<String>,
     pub comments: usize,
 }
 
@@ -159,7 +162,16 @@ impl Stream {
                 other => panic!("{other:?} in {block}"),
             }
         }
+        if message.kind == "checkpoint" {
+            message.checkpoint = Some(std::mem::take(&mut message.data));
+        }
         Some(message)
+    }
+
+    /// The sequence number in a watch's last id.
+    pub fn last_sequence_number(&self) -> u64 {
+        let (number, _checksum) = self.last_id.split_once('.').unwrap_or((&self.last_id, ""));
+        number.parse().expect("a sequence number")
     }
 
     /// Reads until the stream ends.

@@ -27,16 +27,14 @@ pub(crate) fn resume_parameters() -> [Value; 3] {
     let last = "The last `id` received. The stream resumes after it, whatever `after` says.";
     let fallback = "`Last-Event-ID` for clients that cannot set headers. The header wins.";
     let checkpoints = "If the stream's `id` advances without an event, send the new id in a `checkpoint` message, \
-        because some clients ignore an `id` that comes without data. When watching an aggregate, this also adds a \
-        checksum to each id, so that the node can refuse an id that comes from another cluster or was lost in a \
-        restore.";
+        because some clients ignore an `id` that comes without data. With `false`, such an id comes alone.";
     [
         header("Last-Event-ID", last, string()),
         query(ID_PARAMETER, fallback, string()),
         query(
             CHECKPOINTS,
             checkpoints,
-            json!({"type": "boolean", "default": false}),
+            json!({"type": "boolean", "default": true}),
         ),
     ]
 }
@@ -81,7 +79,7 @@ impl<'a> Options<'a> {
         let (own, others): (Vec<&str>, _) = pairs.partition(|pair| known.contains(&name_of(pair)));
         let own = own.join("&");
         let [id, alias, checkpoints] = query::parse(Some(&own), known)?;
-        let checkpoints = checkpoints.map_or(Ok(false), |v| query::boolean(CHECKPOINTS, &v))?;
+        let checkpoints = checkpoints.map_or(Ok(true), |v| query::boolean(CHECKPOINTS, &v))?;
         let mut headers = parts.headers.get_all(LAST_EVENT_ID).iter();
         let header = headers.next();
         if headers.next().is_some() {

@@ -3,10 +3,10 @@
 //!
 //! States are replayed from committed events in the journal. So, unlike a fresh read, a watch activates no actor and
 //! needs no `Phalanx-Justification` header. Updates for a slow watcher are coalesced: the next message lists several
-//! events and the state after the last of them. Invariant: a message's `id` is the sequence number of the last event
+//! events and the state after the last of them. Invariant: a message's `id` has the sequence number of the last event
 //! that the watcher knows of; each later event is named in exactly one message, in order.
 //!
-//! Clients parse that id as a number, so a checksum is appended (`8.483920`) only if they pass `checkpoints=true`.
+//! A restore uses sequence numbers again, so the id also has the checksum of that event's record (`8.483920`).
 
 mod hub;
 mod shown;
@@ -19,7 +19,7 @@ use axum::body::Body;
 use axum::extract::State;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::request;
-use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::history::HistoryPage;
 use phalanx_actors::request::StateView;
 use phalanx_actors::runtime::audience::Audience;
@@ -37,7 +37,7 @@ use crate::api::access::audience::{Recipient, state_at};
 use crate::api::access::failures;
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
-use crate::api::positions::{CHECKSUM_TIMEOUT, Checksum, Checksums, other_history};
+use crate::api::positions::{Checksum, Checksums, other_history};
 use crate::api::sse::{self, LastEventId, StreamSlot, Wakeup};
 use crate::api::{access, roles};
 use crate::request::query;
@@ -68,9 +68,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details(
                 "An endless stream. The first message, `state`, contains the current state. Each `change` message \
                  lists the events since the previous message, and contains the resulting state. Unlike a fresh read, \
-                 this needs no justification, because states are replayed from committed events. A message's `id` is \
-                 the aggregate's sequence number. A keepalive comment is sent every 15 seconds. An erasure ends the \
-                 stream with an `error`.",
+                 this needs no justification, because states are replayed from committed events. A keepalive comment is \
+                 sent every 15 seconds. An erasure ends the stream with an `error`.",
             )
             .specialized_as("watch")
             .parameters(sse::resume_parameters())
@@ -89,7 +88,6 @@ async fn answer(
     let options = sse::Options::read(&parts)?;
     let [] = query::parse(Some(&options.route_parameters()), [])?;
     let known = options.last_event_id.as_ref().map(parse_id).transpose()?;
-    let checksums = options.checkpoints;
     let hub = app.hub.as_ref().ok_or_else(no_feed)?;
     let shard = stream.shard_in(app.router.layout());
     if is_unreadable(&app, shard).await {
@@ -105,14 +103,7 @@ async fn answer(
     let audience = recipient.audience(&app, &stream);
     let changed = "the policy or the aggregate's code has just changed; retry the request";
     let audience = audience.ok_or_else(|| Problem::new(Code::NotReady, changed))?;
-    let begun = Box::pin(begin(
-        &app,
-        &stream,
-        &audience,
-        known,
-        checksums,
-        may_see_past,
-    ));
+    let begun = Box::pin(begin(&app, &stream, &audience, known, may_see_past));
     let begun = tokio::time::timeout(limit, begun).await;
     let begun = begun.map_err(|_| timed_out(false, limit))?;
     let (seen, first) = begun?;
@@ -130,7 +121,6 @@ async fn answer(
         stream,
         subscription,
         seen,
-        checksums,
         first: first.map(|it| it.message),
         poll_at: Some(Instant::now() + poll_delay),
         backoff: RETRY_BACKOFF,
@@ -150,7 +140,9 @@ async fn is_unreadable(app: &App, shard: ShardId) -> bool {
 
 /// Reads `sequence` or `sequence.checksum`.
 fn parse_id(id: &LastEventId) -> Result<(u64, Option<Checksum>), Problem> {
-    let malformed = || id.malformed("the last event id must be a sequence number of the aggregate");
+    let malformed = || {
+        id.malformed("the last event id must be the id of a watch's message, or a sequence number")
+    };
     let (digits, checksum) = match id.text.split_once('.') {
         Some((digits, suffix)) => (digits, Some(Checksum::parse(suffix).ok_or_else(malformed)?)),
         None => (id.text.as_str(), None),
@@ -161,13 +153,15 @@ fn parse_id(id: &LastEventId) -> Result<(u64, Option<Checksum>), Problem> {
 }
 
 /// The id of the message that shows this state.
-async fn id_of(app: &App, view: &StateView, with_checksum: bool) -> String {
-    let number = view.sequence_number;
-    let deadline = Instant::now() + CHECKSUM_TIMEOUT;
-    if with_checksum && let Ok(checksum) = Checksums::new(app).at(view.position, deadline).await {
-        return format!("{number}.{checksum}");
-    }
-    number.to_string()
+async fn id_of(app: &App, view: &StateView) -> Result<String, Problem> {
+    let checksum = checksum_at(app, view.position).await?;
+    Ok(format!("{}.{checksum}", view.sequence_number))
+}
+
+/// Waits for the record at `position` to reach this node, and returns its checksum.
+async fn checksum_at(app: &App, position: Position) -> Result<Checksum, Problem> {
+    let deadline = Instant::now() + app.limits.answer_within();
+    Checksums::new(app).at(position, deadline).await
 }
 
 /// Returns the sequence number from which the watch starts, and the initial `state` message. There is no such message
@@ -177,16 +171,14 @@ async fn begin(
     stream: &StreamName,
     audience: &Audience,
     known: Option<(u64, Option<Checksum>)>,
-    checksums: bool,
     may_see_past: bool,
 ) -> Result<(u64, Option<Change>), Problem> {
     let mut sequence = u64::MAX;
     if let Some((known, checksum)) = known {
         let resumed = resume(app, stream, audience, known).await?;
         if let Some(claimed) = checksum {
-            let deadline = Instant::now() + app.limits.answer_within();
             let position = state_at(app, stream, audience, known).await?.position;
-            if claimed != Checksums::new(app).at(position, deadline).await? {
+            if claimed != checksum_at(app, position).await? {
                 return Err(other_history(position));
             }
         }
@@ -201,7 +193,7 @@ async fn begin(
         }
     }
     let view = state_at(app, stream, audience, sequence).await?;
-    let id = id_of(app, &view, checksums).await;
+    let id = id_of(app, &view).await?;
     let first = Change {
         sequence_number: view.sequence_number,
         state_hash: hash_of(&view),
@@ -262,8 +254,6 @@ struct Watcher {
     seen: u64,
     shown: ClientState,
     recipient: Recipient,
-    /// Whether ids carry a checksum.
-    checksums: bool,
     first: Option<Bytes>,
     /// When to poll for events even without a notification.
     poll_at: Option<Instant>,
@@ -288,7 +278,7 @@ impl sse::Reader for Watcher {
             if self.is_due() {
                 let (app, stream, seen) = (Arc::clone(&self.app), self.stream.clone(), self.seen);
                 let audience = self.recipient.audience(&app, &stream)?;
-                let polled = Box::pin(change(&app, &stream, &audience, seen, self.checksums));
+                let polled = Box::pin(change(&app, &stream, &audience, seen));
                 let polled = self.stream_slot.unless_stopping(polled).await?;
                 if let Some(piece) = self.handle_poll(polled) {
                     return Some(piece);
@@ -297,13 +287,9 @@ impl sse::Reader for Watcher {
             }
             if self.shown.is_due(&self.app, &self.stream) {
                 let audience = self.recipient.audience(&self.app, &self.stream)?;
-                let check = self.shown.check(
-                    &self.app,
-                    &self.stream,
-                    &audience,
-                    self.seen,
-                    self.checksums,
-                );
+                let check = self
+                    .shown
+                    .check(&self.app, &self.stream, &audience, self.seen);
                 match self.stream_slot.unless_stopping(Box::pin(check)).await? {
                     Ok(Some(message)) => return Some(message),
                     Err(problem) if !problem.is_retryable() => {
@@ -424,7 +410,6 @@ async fn change(
     stream: &StreamName,
     audience: &Audience,
     seen: u64,
-    checksums: bool,
 ) -> Result<Option<Change>, Problem> {
     let page = read(app, stream, seen + 1, MAX_EVENTS).await?;
     let Some(last) = page.events.last().map(|event| event.sequence_number) else {
@@ -438,7 +423,7 @@ async fn change(
     let Some(view) = found?.filter(|view| view.sequence_number == last) else {
         return Ok(None);
     };
-    let id = id_of(app, &view, checksums).await;
+    let id = id_of(app, &view).await?;
     Ok(Some(Change {
         sequence_number: last,
         state_hash: hash_of(&view),

@@ -80,7 +80,6 @@ impl ClientState {
         stream: &StreamName,
         audience: &Audience,
         seen: u64,
-        checksums: bool,
     ) -> Result<Option<Bytes>, Problem> {
         self.check_at = Instant::now() + self.backoff.next();
         let (revision, shard) = (
@@ -100,7 +99,7 @@ impl ClientState {
         let view = state_at(app, stream, audience, seen).await?;
         let (hash, mut message) = (Some(hash_of(&view)), None);
         if hash != self.hash {
-            let id = id_of(app, &view, checksums).await;
+            let id = id_of(app, &view).await?;
             message = Some(app.buffers.answer(state_message(&id, &view))?);
             self.hash = hash;
         }

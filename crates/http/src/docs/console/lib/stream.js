@@ -27,9 +27,9 @@ export async function follow(target, { signal, position = { id: "" }, onMessage,
         for (const message of messages) {
           const [id, data] = [field(message, "id"), field(message, "data")];
           if (id) position.id = id;
-          // Ignore `error` messages. The stream ends after one, and the reconnect then gets the same error as an HTTP
-          // response.
-          if (data && field(message, "event") !== "error") onMessage(/** @type {T} */ (parse(data)));
+          // A `checkpoint` has only an id. The stream ends after an `error`, and the reconnect then gets the same error
+          // as an HTTP response.
+          if (data && !["checkpoint", "error"].includes(field(message, "event"))) onMessage(/** @type {T} */ (parse(data)));
         }
       }
     } catch (error) {
