@@ -505,16 +505,20 @@ impl Group {
     /// this check and openraft's. openraft may credit a response to the wrong request (see [`LeaderLease`]), but only
     /// openraft knows whether a leadership transfer has released the grants.
     fn has_quorum_of_grants(&self, term: u64, began: LeaseTime) -> bool {
-        let metrics = self.raft.server_metrics();
-        let voters = metrics.borrow_watched();
-        let voters = voters.membership_config.membership().get_joint_config();
         let now = LeaseTime::now(&self.journal);
         let own = Duration::from_millis(self.options.election_timeout_max_ms);
-        let holds = |promise: &LeaseGrant| match self.options.reads {
+        self.has_quorum(term, |promise| match self.options.reads {
             ReadMode::ReadIndex => promise.sent >= began,
             // Use the shorter lease: nodes' settings may differ during a configuration change.
             ReadMode::Lease => now.since(promise.sent) <= promise.lease.min(own),
-        };
+        })
+    }
+
+    /// Whether this node is a quorum, together with the voters whose grant in `term` `holds`.
+    fn has_quorum(&self, term: u64, holds: impl Fn(&LeaseGrant) -> bool) -> bool {
+        let metrics = self.raft.server_metrics();
+        let voters = metrics.borrow_watched();
+        let voters = voters.membership_config.membership().get_joint_config();
         self.leader_lease
             .hold(term, self.options.node_id, voters, holds)
     }
@@ -573,11 +577,13 @@ impl Replicator for Group {
             let now = metrics.borrow_watched();
             now.state == ServerState::Leader && now.vote.leader_id.term == term
         };
+        let has_quorum = || match self.options.reads {
+            ReadMode::Lease => self.has_quorum_of_grants(term, LeaseTime::now(&self.journal)),
+            // No earlier grant counts, so only a single voter is a quorum.
+            ReadMode::ReadIndex => self.has_quorum(term, |_| false),
+        };
         // Check revocation last, to catch one that happens during the other checks.
-        self.options.reads == ReadMode::Lease
-            && leads()
-            && self.has_quorum_of_grants(term, LeaseTime::now(&self.journal))
-            && !self.leader_lease.is_revoked(term)
+        leads() && has_quorum() && !self.leader_lease.is_revoked(term)
     }
 }
 

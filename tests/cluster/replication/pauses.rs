@@ -6,7 +6,6 @@ use std::time::Duration;
 use harness::client;
 use harness::cluster::Cluster;
 use harness::http::{Client, Connection};
-use harness::node::NodeSetup;
 use harness::{measured, temp_dir};
 use rustix::process::Signal;
 
@@ -19,7 +18,9 @@ const READERS: usize = 8;
 #[test]
 fn a_leader_that_slept_past_its_lease_gives_no_stale_answer() {
     let directory = temp_dir();
-    let cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
+    let cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.production_timers().set("CLUSTER__READS", "lease")
+    });
     let mut accounts = cluster.open_accounts(8);
     let (mut refused, mut fresh, mut rounds) = (0, 0, 0);
     for round in 0..MOST_ROUNDS {

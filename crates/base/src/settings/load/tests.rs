@@ -111,7 +111,7 @@ fn variables_carry_text_numbers_flags_and_lists() {
             ("PHALANX__RAFT__MAX_BATCH_COMMANDS", "2_000"),
             ("PHALANX__HTTP__ALLOW_HTTP2", "false"),
             ("PHALANX__JOURNAL__MAX_OPEN_FILES", "-1"),
-            ("PHALANX__CLUSTER__READS", "read_index"),
+            ("PHALANX__CLUSTER__READS", "lease"),
             (
                 "PHALANX__CLUSTER__PEERS",
                 r#"[{id = 2, address = "b:7080"}]"#,
@@ -126,7 +126,7 @@ fn variables_carry_text_numbers_flags_and_lists() {
     assert_eq!(settings.raft.max_batch_commands, 2000);
     assert!(!settings.http.allow_http2);
     assert_eq!(settings.journal.max_open_files, -1);
-    assert_eq!(settings.cluster.reads, crate::settings::ReadMode::ReadIndex);
+    assert_eq!(settings.cluster.reads, crate::settings::ReadMode::Lease);
     assert_eq!(
         settings.cluster.peers.len(),
         1,
@@ -206,7 +206,7 @@ fn a_bad_value_names_its_line_and_what_fits() {
         (
             "[cluster]\nreads = \"stale\"\n",
             "node.toml:2: bad value \"stale\" for `cluster.reads`: \
-             expected lease or read_index (the default is \"lease\")",
+             expected lease or read_index (the default is \"read_index\")",
         ),
         (
             "[http]\nallow_http2 = \"yes\"\n",

@@ -43,10 +43,11 @@ pub struct ClusterSettings {
     /// Default 3, range 1 to 9. More replicas survive more failures, and each commit waits for more disks.
     /// Odd numbers are best, because a quorum is a majority.
     pub replication_factor: u32,
-    /// How a leader confirms its leadership before a fresh read. `lease` needs no messages, but assumes that
-    /// clocks run at similar rates; `read_index` needs no clock, and costs one round trip to a quorum.
+    /// How a leader confirms its leadership before a fresh read. `read_index` costs one round trip to a quorum.
+    /// `lease` needs no messages, but gives a stale read after a pause that the leader's clock misses, as that of a
+    /// virtual machine.
     ///
-    /// Default `"lease"`.
+    /// Default `"read_index"`.
     pub reads: ReadMode,
     /// How long a request waits for a reachable leader before it gets 503 `no-leader`, in milliseconds;
     /// capped by `http.request_timeout_ms`.
@@ -111,7 +112,7 @@ impl Default for ClusterSettings {
             bootstrap: true,
             shards: 8,
             replication_factor: 3,
-            reads: ReadMode::Lease,
+            reads: ReadMode::ReadIndex,
             leader_wait_ms: 3_000,
             balance_interval_ms: 2_000,
             isolated_wait_ms: 500,

@@ -24,7 +24,7 @@ pub struct RaftSettings {
     /// leader sooner.
     pub election_timeout_min_ms: u64,
     /// Maximum of the random wait before an election, in milliseconds; it must exceed `election_timeout_min_ms`. It
-    /// is also the leader's lease: how long the leader answers fresh reads from memory after hearing from a quorum.
+    /// is also the leader's lease: for so long after hearing from it, its followers elect no other.
     /// Use the same value on every member. After the value is lowered, the node's next start is delayed by the
     /// difference, so that earlier, longer leases can expire.
     ///
