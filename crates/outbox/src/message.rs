@@ -81,10 +81,6 @@ struct CloudEvent<'a> {
     correlationid: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     traceparent: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    authtype: &'static str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    authid: &'a str,
     data: &'a RawValue,
 }
 
@@ -97,7 +93,6 @@ struct Attributes {
     causation_id: String,
     correlation_id: String,
     traceparent: String,
-    principal: String,
 }
 
 /// Makes the messages of one publication in one shard.
@@ -228,7 +223,6 @@ impl Mapper {
                 causation_id: first.causation_id,
                 correlation_id: first.correlation_id,
                 traceparent: first.traceparent,
-                principal: first.principal,
             }
         };
         let step = match step_of(record) {
@@ -281,11 +275,6 @@ impl Mapper {
             causationid: &metadata.causation_id,
             correlationid: &metadata.correlation_id,
             traceparent: &metadata.traceparent,
-            authtype: match metadata.principal.is_empty() {
-                true => "",
-                false => "unknown",
-            },
-            authid: &metadata.principal,
             data: &event.data,
         };
         let (body, defect) = match serde_json::to_vec(&cloud_event) {

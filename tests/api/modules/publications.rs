@@ -1,9 +1,12 @@
 //! A module's publications, as a pull subscription gets them.
 
+use harness::cases::Fixture;
 use harness::erasure::erase_request;
 use serde_json::{Value, json};
 
-use super::{Modules as _, each, fixture, fund, place, post, serving, subscribe, tally, text};
+use super::{
+    Modules as _, command, each, fixture, fund, place, post, serving, subscribe, tally, text,
+};
 
 #[test]
 fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail() {
@@ -77,6 +80,21 @@ fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail
         each(&site.pull("worker", 1), "data"),
         json!([{"amount": 3}])
     );
+}
+
+#[test]
+fn a_message_names_the_user_only_if_its_mapping_does() {
+    let site = Fixture::with(|setup| setup.set("HTTP__PRINCIPAL_HEADER", "X-User"));
+    let mapping = "feed.on.tally.Added = (data, meta) =>
+        ({type: 'added', data: {amount: data.amount === 1 ? 0 : meta.principal.length}});";
+    site.deploy("tally", &tally("tally", mapping));
+    site.ok(&subscribe("worker", "tally_feed"));
+    for amount in [1, 2] {
+        site.ok(&command("tally/a", "Add", json!({"amount": amount})).header("X-User", "grace"));
+    }
+    let events = site.pull("worker", 2);
+    assert_eq!(each(&events, "data"), json!([{"amount": 0}, {"amount": 5}]));
+    assert!(!events.to_string().contains("grace"), "{events}");
 }
 
 /// A tally that stores many amounts at once, and publishes those of at least `least`. Publishing 13 fails.
