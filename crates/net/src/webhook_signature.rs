@@ -157,7 +157,7 @@ pub fn has_signature(headers: &HeaderMap) -> bool {
 
 /// Whether to use Svix's header names. False if `webhook-id` is present: an inbox mapping may assume
 /// that `webhook-id` is signed, but a Svix signature covers only `svix-id`.
-pub fn is_svix(headers: &HeaderMap) -> bool {
+fn is_svix(headers: &HeaderMap) -> bool {
     headers.contains_key(SVIX_SIGNATURE) && !headers.contains_key(ID)
 }
 

@@ -211,7 +211,9 @@ fn bad_requests_and_bad_mappings_are_named_and_apply_nothing() {
     let form =
         Request::new("POST", HOOK).header("Content-Type", "application/x-www-form-urlencoded");
     let signed = with("id", json!("b")).header("X-Hub-Signature-256", "sha256=00");
+    let by_svix = with("id", json!("b")).header("svix-signature", "v1,AA==");
     for (request, status, code, words) in [
+        (by_svix, 401, "unauthenticated", "inboxes.hook.secret_files"),
         (Request::post(HOOK, "{"), 400, "malformed-body", "not JSON"),
         (
             post(HOOK, json!({})),

@@ -166,7 +166,7 @@ async fn receive(
         .inboxes()
         .get(&name)
         .ok_or_else(|| missing(&app, &name))?;
-    if signed.is_none() && !inbox.is_typed() {
+    if signed.is_none() {
         refuse_unchecked_signature(&app, inbox, &parts)?;
     }
     if inbox.is_of_module() {
@@ -276,11 +276,6 @@ fn refuse_unchecked_signature(
     parts: &Parts,
 ) -> Result<(), Box<Problem>> {
     if access::caller(parts).is_some() || !webhook_signature::has_signature(&parts.headers) {
-        return Ok(());
-    }
-    // Let Svix webhooks pass. Release 0.4.0 treated them as unsigned, so an existing installation may rely on a proxy
-    // to verify them.
-    if webhook_signature::is_svix(&parts.headers) {
         return Ok(());
     }
     let name = inbox.name;
