@@ -107,7 +107,7 @@ fn a_scheduled_command_needs_its_permission_and_belongs_to_its_principal() {
     for principal in ["till-2", "ada", "*", "nobody"] {
         for request in [Request::get(&done), Request::new("DELETE", &pending)] {
             let refused = secured.send(principal, request);
-            assert_problem(&refused, 403, "forbidden");
+            assert_problem(&refused, 404, "schedule-not-found");
             assert!(!refused.text().contains("account"), "{}", refused.text());
             assert_eq!(refused.json().get("permission"), None);
         }

@@ -135,7 +135,7 @@ fn a_condition_holds_in_batches_retries_and_for_stored_schedules() {
     wait::until("the retry is refused", SOON, || {
         (secured.send("ada", keyed.clone()).status == 403).then_some(())
     });
-    assert_problem(&secured.get("ada", schedule), 403, "forbidden");
+    assert_problem(&secured.get("ada", schedule), 404, "schedule-not-found");
 }
 
 #[test]

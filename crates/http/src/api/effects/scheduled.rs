@@ -297,14 +297,8 @@ async fn permitted(
         .await?;
     } else if !(is_own && access::may_send(app, parts, target, command, body)) {
         // Answer 404. A schedule's id is derived from its target and idempotency key, so a 403 would let callers
-        // probe for other tenants' schedules. A caller without claims gets 403.
-        if access::caller(parts).is_some_and(|caller| !caller.claims().is_empty()) {
-            return Err(not_found().into());
-        }
-        // Avoid `require`, whose 403 would name the target.
-        let detail =
-            "the command with this id belongs to another principal, or the caller may not send it";
-        return Err(access::refuse(app, parts, detail));
+        // probe for others' schedules.
+        return Err(not_found().into());
     }
     if command != ERASE_COMMAND {
         refuse_erased(app, target).await?;
