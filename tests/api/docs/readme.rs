@@ -71,6 +71,6 @@ fn three_nodes_start_from_their_files_and_serve_the_example() {
         return skipped("the README's three nodes", "no curl of 7.82 or newer");
     }
     let printed = follow(block("config/node-$n.toml"), 8082);
-    let shown = "SHARD  LEADER\nis active\n\"Added\"\n\"id\":\"c-1\",\"count\":1";
+    let shown = "SHARD  LEADER\nis active\n\"state\":{\"count\":1}\n\"id\":\"c-1\",\"count\":1";
     assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
 }
