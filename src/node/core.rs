@@ -330,7 +330,7 @@ fn spawn_cluster_tasks(settings: &Settings, routing: &Routing) -> Vec<JoinHandle
     let lease = Duration::from_millis(settings.raft.election_timeout_max_ms);
     // The time that the other members need for an election: one lease plus the longest election timeout.
     let election_wait = lease * 2;
-    let key_lifetime = Duration::from_secs(settings.journal.idempotency_retention_s);
+    let key_lifetime = settings.journal.key_lifetime();
     let tasks = Tasks::current();
     let balance = manager().balance(
         Duration::from_millis(settings.cluster.balance_interval_ms),

@@ -79,7 +79,7 @@ pub(super) fn facts(settings: &Settings) -> Facts {
         ("modules.cpu_limit_ms", settings.modules.cpu_limit_ms),
         (
             "journal.idempotency_retention_s",
-            settings.journal.idempotency_retention_s,
+            settings.journal.key_lifetime().as_secs(),
         ),
     ];
     Facts {

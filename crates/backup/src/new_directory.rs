@@ -11,7 +11,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::group;
@@ -134,7 +133,7 @@ impl NewDirectory {
             index_write_buffer_bytes: settings.journal.index_write_buffer_bytes,
             block_cache_bytes: 8 << 20,
             log_cache_bytes_per_shard: 0,
-            idempotency_retention: Duration::from_secs(settings.journal.idempotency_retention_s),
+            idempotency_retention: settings.journal.key_lifetime(),
             max_open_files: settings.journal.max_open_files,
             // Report a fatal error through `failure`. The default hook would exit the process, and leave the
             // staged files behind.

@@ -1,7 +1,6 @@
 //! Opens a node's journal as its settings say.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::runtime::tasks::Tasks;
@@ -25,7 +24,7 @@ pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
         index_write_buffer_bytes: journal.index_write_buffer_bytes,
         block_cache_bytes: journal.block_cache_bytes,
         log_cache_bytes_per_shard: journal.log_cache_bytes_per_shard,
-        idempotency_retention: Duration::from_secs(journal.idempotency_retention_s),
+        idempotency_retention: journal.key_lifetime(),
         waits_for_clocks: true,
         max_open_files: journal.max_open_files,
         is_replicated: members::is_replicated(settings),

@@ -439,11 +439,11 @@ impl<'a> Launch<'a> {
         let (settings, journal) = (self.settings, self.journal.clone());
         self.spawn("metrics", metrics::upkeep(prometheus));
         self.spawn("scrub", Scrubber::new(settings, journal.clone()).run());
-        let retention = Duration::from_secs(settings.journal.idempotency_retention_s);
-        self.spawn(
-            "expired-keys",
-            expired_keys::run(journal.clone(), retention),
-        );
+        let retention = settings.journal.key_lifetime();
+        if retention != Duration::MAX {
+            let sweep = expired_keys::run(journal.clone(), retention);
+            self.spawn("expired-keys", sweep);
+        }
         if self.core.router.has_peers() {
             self.spawn("reclaim", reclaim::run(journal));
         }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use harness::audit::assert_same_reply;
 use harness::client;
+use harness::clock::FakeClock;
 use harness::http::{Client, Request, Response};
-use harness::node::Node;
+use harness::node::{Node, NodeSetup};
 use harness::wait;
 use serde_json::json;
 
@@ -141,6 +142,29 @@ fn a_key_is_free_again_after_its_retention() {
         reply.header("Idempotent-Replay").is_none().then_some(())
     });
     assert_eq!(events_of(&fixture), 3);
+}
+
+#[test]
+fn a_key_lasts_for_ever_also_if_it_was_stored_under_a_retention() {
+    let Some(clock) = FakeClock::create("a_key_lasts_for_ever") else {
+        return;
+    };
+    let directory = harness::temp_dir();
+    let setup = clock.given_to(NodeSetup::new(directory.path()));
+    let limited = (setup.clone()).set("JOURNAL__IDEMPOTENCY_RETENTION_S", 86_400);
+    let mut stored = Vec::new();
+    for (setup, key) in [(&limited, "limited"), (&setup, "default")] {
+        let mut node = setup.start();
+        client::store(&mut node.client(), &client::open("i-1"));
+        stored.push((key, node.send(&deposit(900, key))));
+        node.stop();
+    }
+    clock.set(400 * 86_400);
+    let mut node = setup.start();
+    for (key, first) in &stored {
+        assert_replay(first, &node.send(&deposit(900, key)));
+    }
+    node.stop();
 }
 
 #[test]

@@ -210,6 +210,27 @@ fn a_retry_gets_its_reply_after_the_schema_has_changed() {
 }
 
 #[test]
+fn a_retry_gets_its_reply_after_its_command_is_gone() {
+    let site = serving(&["tally"]);
+    let batch = |key: &str| {
+        let mut item = item("tally/a", "Add", json!({"amount": 5}));
+        item["idempotency_key"] = json!(key);
+        site.ok(&post("/v1/commands", json!({"commands": [item]})))["results"][0].take()
+    };
+    let first = site.ok(&add("a", "", 5).key("k"));
+    site.deploy("tally", &tally("tally", "delete t.commands.Add;"));
+
+    assert_eq!(site.ok(&add("a", "", 5).key("k")), first);
+    assert_eq!(batch("k")["body"], first);
+    assert_eq!(batch("new")["body"]["code"], "unknown-command");
+    let internal = command("tally/a", "Ring", json!({"times": 1}));
+    for new in [add("a", "", 5), add("a", "?delay=1s", 5), internal] {
+        assert_problem(&site.answer(&new.key("new")), 404, "unknown-command");
+    }
+    assert_eq!(site.state("tally/a"), json!({"total": 5}));
+}
+
+#[test]
 fn batches_schedules_and_transactions_mix_modules_with_rust() {
     let site = serving(&["tally", "script"]);
     fund(&site, "p!a", 10);

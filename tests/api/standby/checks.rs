@@ -62,9 +62,11 @@ fn both_ends_and_the_switch_name_a_lower_limit_a_missing_backup_and_a_transactio
     let standby = Site::new(1, 2).standby_of(&source);
     let standby = standby
         .with(|setup| (setup.set("MODULES__HEAP_BYTES", 16 << 20)).set("BACKUP__URL", ""))
+        .with(|setup| setup.set("JOURNAL__IDEMPOTENCY_RETENTION_S", 600))
         .following();
     let expected = [
         "difference `lower-limit`: its `modules.heap_bytes` is 16777216",
+        "`journal.idempotency_retention_s` is 600 and the source's unlimited",
         "difference `no-backup`",
         "`Swap`",
     ];

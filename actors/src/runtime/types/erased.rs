@@ -119,13 +119,8 @@ impl ErasedType {
         if request.precondition == Precondition::Never {
             self.rules.check_command(&command, true)?;
         }
-        match self.validate(name, body, is_trusted) {
-            Ok(()) => Ok(Instruction::Decide(command)),
-            Err(failure) if key.is_new => Err(failure),
-            // Let the actor look up the idempotency key before it fails the request. This may be a retry of a command
-            // that an earlier schema accepted.
-            Err(failure) => Ok(Instruction::Answer(Box::new(Answer::Failed(failure)))),
-        }
+        self.validate(name, body, is_trusted)?;
+        Ok(Instruction::Decide(command))
     }
 
     /// Parses a command and sends it to its aggregate.
@@ -137,10 +132,14 @@ impl ErasedType {
         key: Key,
         reply: Reply,
     ) {
-        match self.prepare(shard_term, &request, &key) {
-            Ok(command) => self.instruct(shard_term, stream, command, request, key, reply),
-            Err(failure) => reply.fail(failure),
-        }
+        let command = match self.prepare(shard_term, &request, &key) {
+            Ok(command) => command,
+            Err(failure) if key.is_new => return reply.fail(failure),
+            // Let the actor look up the idempotency key before it fails the request. This may be a retry of a command
+            // that earlier code accepted.
+            Err(failure) => Instruction::Answer(Box::new(Answer::Failed(failure))),
+        };
+        self.instruct(shard_term, stream, command, request, key, reply);
     }
 
     /// Sends a request's instruction to the aggregate.

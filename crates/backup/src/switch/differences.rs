@@ -103,6 +103,10 @@ fn compare(standby: &Facts, source: &Facts) -> Vec<SwitchFinding> {
     }
     for (key, wanted) in &source.limits {
         if let Some(own) = standby.limits.get(key).filter(|own| *own < wanted) {
+            let wanted = match *wanted {
+                u64::MAX => "unlimited".to_owned(),
+                limit => limit.to_string(),
+            };
             let detail = format!(
                 "its `{key}` is {own} and the source's {wanted}, so what works there may fail after a promotion"
             );

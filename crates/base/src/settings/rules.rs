@@ -92,7 +92,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("journal.index_write_buffer_bytes", 1_048_576, 4_294_967_296),
     ("journal.block_cache_bytes", 1_048_576, 1_099_511_627_776),
     ("journal.log_cache_bytes_per_shard", 65_536, 1_073_741_824),
-    ("journal.idempotency_retention_s", 1, 2_592_000),
+    ("journal.idempotency_retention_s", 0, 2_592_000),
     ("journal.max_open_files", -1, 1_000_000),
     ("journal.scrub_bytes_per_second", 0, 10_737_418_240),
     ("journal.scrub_interval_s", 1, 31_536_000),

@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 /// Clock skew above this is logged.
 const SKEW_WARNING_THRESHOLD: SignedDuration = SignedDuration::from_secs(5);
-const SKEW_WARNING: &str = "the clocks of this node and a peer differ: idempotency keys may expire late; synchronize \
-    both clocks with NTP";
+const SKEW_WARNING: &str =
+    "the clocks of this node and a peer differ; synchronize both clocks with NTP";
 
 /// The wall-clock offset of each peer.
 #[derive(Debug)]

@@ -354,7 +354,7 @@ codes! {
         "The idempotency key belongs to another command"
         "This Idempotency-Key was already used on this aggregate with another command or body or, under [auth], by \
          another principal. A transaction's key is stored with the first aggregate that the transaction names, and \
-         the same items in another order count as a different request. Keys are kept for 24 hours by default."
+         the same items in another order count as a different request."
         "Use a new key for each new command, and the same key only for retries.";
     WhatIfFailed "what-if-failed" UNPROCESSABLE_ENTITY false NotApplied
         "The inserted events cannot be applied"

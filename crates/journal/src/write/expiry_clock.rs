@@ -38,7 +38,7 @@ struct State {
 }
 
 impl ExpiryClock {
-    /// `lifetime` is the retention of idempotency keys.
+    /// `lifetime` is the retention of idempotency keys. With [`Duration::MAX`], none expires.
     pub(crate) fn new(clock: Arc<dyn Clock>, lifetime: Duration) -> Self {
         let state = State {
             origin: read_clocks(&*clock).0,
@@ -79,6 +79,10 @@ fn read_clocks(clock: &dyn Clock) -> (Timestamp, SignedDuration) {
 
 impl Clock for ExpiryClock {
     fn now(&self) -> Timestamp {
+        // This also keeps the keys that were stored under a limited lifetime.
+        if self.lifetime == SignedDuration::MAX {
+            return Timestamp::MIN;
+        }
         let mut state = self.state.lock();
         let (origin, run) = read_clocks(&*self.clock);
         let Ok(origin) = origin.checked_sub(state.lead) else {

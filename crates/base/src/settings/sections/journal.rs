@@ -2,6 +2,8 @@
 //!
 //! No setting weakens durability: a reply always follows the sync of its events.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 /// The journal's disk and memory use.
@@ -35,10 +37,9 @@ pub struct JournalSettings {
     /// Default 4194304 (4 MiB), range 65536 to 1073741824. Larger lets a follower lag further before its
     /// leader must read from disk; smaller saves memory for every shard.
     pub log_cache_bytes_per_shard: usize,
-    /// How long a reply is kept for retries with the same idempotency key, in seconds.
+    /// How long a reply is kept for retries with the same idempotency key, in seconds; 0 means for ever.
     ///
-    /// Default 86400 (24 hours), range 1 to 2592000. Larger makes later retries safe; smaller saves disk
-    /// space.
+    /// Default 0, range 0 to 2592000. A limit saves disk space, but a later retry then runs its command again.
     pub idempotency_retention_s: u64,
     /// Maximum number of open table files; -1 keeps all open, and other values below 64 count as 64.
     ///
@@ -60,6 +61,17 @@ pub struct JournalSettings {
     pub keep_moved_replicas_s: u64,
 }
 
+impl JournalSettings {
+    /// How long idempotency keys last; [`Duration::MAX`] for ever.
+    #[must_use]
+    pub const fn key_lifetime(&self) -> Duration {
+        match self.idempotency_retention_s {
+            0 => Duration::MAX,
+            seconds => Duration::from_secs(seconds),
+        }
+    }
+}
+
 impl Default for JournalSettings {
     fn default() -> Self {
         Self {
@@ -68,7 +80,7 @@ impl Default for JournalSettings {
             index_write_buffer_bytes: 16 * 1024 * 1024,
             block_cache_bytes: 256 * 1024 * 1024,
             log_cache_bytes_per_shard: 4 * 1024 * 1024,
-            idempotency_retention_s: 86_400,
+            idempotency_retention_s: 0,
             max_open_files: 512,
             scrub_bytes_per_second: 8 * 1024 * 1024,
             scrub_interval_s: 86_400,

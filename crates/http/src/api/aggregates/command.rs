@@ -13,7 +13,9 @@ use http::header::{CONTENT_TYPE, ETAG, LOCATION};
 use http::{HeaderValue, StatusCode, request};
 use hyper::body::Body;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure, Precondition};
+use phalanx_actors::request::{
+    Accepted, Answer, CommandRequest, Failure, FailureKind, Precondition,
+};
 use phalanx_auth::Need;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_cluster::effects::outcome::Settlement;
@@ -34,7 +36,7 @@ use crate::api::problem_reply::trace_id;
 use crate::api::segments::decode;
 use crate::request::connection_state::ConnectionState;
 use crate::request::headers::{
-    CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
+    CommandHeaders, IDEMPOTENCY_KEY, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
 };
 use crate::request::query;
 use crate::response::answers::{refusal, timed_out};
@@ -159,6 +161,8 @@ pub(crate) struct Command {
     pub(crate) request: CommandRequest,
     /// The sequence numbers in `If-Match` after the first, which is in `request`.
     pub(crate) others: Vec<u64>,
+    /// Whether this node's code lacks the command, so that it can only get the stored reply of its idempotency key.
+    pub(crate) is_unknown: bool,
 }
 
 impl Command {
@@ -181,6 +185,7 @@ impl Command {
                 ..CommandRequest::new(name, body)
             },
             others: headers.condition.others,
+            is_unknown: false,
         }
     }
 
@@ -204,7 +209,12 @@ impl Command {
             stream,
             request,
             others,
+            is_unknown,
         } = self;
+        if *is_unknown {
+            // Boxed, so that this rare path does not enlarge every command's future.
+            return Box::pin(self.stored_reply(app, within)).await;
+        }
         let mut answer = app.router.submit(stream, request, within).await?;
         // The aggregate's sequence number only grows, so each `If-Match` value needs at most one attempt.
         for _ in others {
@@ -221,6 +231,22 @@ impl Command {
             }
         }
         Ok(answer)
+    }
+
+    /// Looks up the idempotency key by a dry run. The leader refuses the unknown name if the key has no reply.
+    async fn stored_reply(&self, app: &App, within: Duration) -> Result<Answer, Failure> {
+        let request = CommandRequest {
+            dry_run: true,
+            ..self.request.clone()
+        };
+        match app.router.submit(&self.stream, &request, within).await? {
+            Answer::Accepted(reply) if reply.replayed => Ok(Answer::Accepted(reply)),
+            answer @ (Answer::KeyReused | Answer::Failed(_)) => Ok(answer),
+            _ => Err(Failure::new(
+                FailureKind::NotReady,
+                "the leader's code has this command, and this node's has not",
+            )),
+        }
     }
 
     /// Like [`Self::route`], but with a deadline that several commands can share. The outer `Err` means that
@@ -302,13 +328,15 @@ pub(crate) async fn answer(
     name: &str,
     body: &mut (impl Body<Data = Bytes, Error: Error + 'static> + Unpin),
 ) -> Answered {
-    let name = command_name(app, &stream, name)?;
+    let name = decode(name).unwrap_or_default().into_owned();
     let Options {
         dry_run,
         wait_until,
         state_until,
         when,
     } = Options::read(app, parts)?;
+    let may_be_retry = when.is_none() && parts.headers.contains_key(IDEMPOTENCY_KEY);
+    let is_unknown = is_unknown(app, &stream, &name, may_be_retry)?;
     if state_until.is_some() {
         let need = Need::Read(stream.aggregate_type(), stream.id());
         access::claims::decide(app, parts, |parts| {
@@ -325,7 +353,10 @@ pub(crate) async fn answer(
     })
     .await?;
     let prefer = headers.prefer;
-    let command = Command::new(stream, name, body, headers, dry_run);
+    let command = Command {
+        is_unknown,
+        ..Command::new(stream, name, body, headers, dry_run)
+    };
     if let Some(when) = when {
         return Box::pin(command.schedule(app, parts, when)).await;
     }
@@ -393,9 +424,18 @@ async fn state_member(
     }
 }
 
-fn command_name(app: &App, stream: &StreamName, segment: &str) -> Result<String, Problem> {
-    let name = decode(segment).unwrap_or_default();
-    check_name(app, stream, &name).map(|()| name.into_owned())
+/// Whether the command's name is unknown. That is an error unless the request `may_be_retry`, because an idempotency key
+/// outlives the code that had its command.
+pub(crate) fn is_unknown(
+    app: &App,
+    stream: &StreamName,
+    name: &str,
+    may_be_retry: bool,
+) -> Result<bool, Problem> {
+    match check_name(app, stream, name) {
+        Err(_) if may_be_retry && !name.is_empty() => Ok(true),
+        checked => checked.map(|()| false),
+    }
 }
 
 /// Whether HTTP clients may send the aggregate a command of this name.

@@ -301,7 +301,8 @@ impl Run<'_> {
             })?;
         let stream = StreamName::new(kind, &item.aggregate_id)
             .map_err(|_| Problem::new(Code::InvalidId, InvalidId.to_string()))?;
-        command::check_name(app, &stream, &item.command)?;
+        let has_key = item.idempotency_key.is_some();
+        let is_unknown = command::is_unknown(app, &stream, &item.command, has_key)?;
         let origin = self.headers.origin.as_deref();
         let principal = origin.and_then(|origin| origin.principal.clone());
         let own = CommandHeaders::read(&item.headers()?, principal)?;
@@ -335,6 +336,7 @@ impl Run<'_> {
                 false => request,
             },
             others: own.condition.others,
+            is_unknown,
         })
     }
 

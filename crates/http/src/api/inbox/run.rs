@@ -347,6 +347,7 @@ impl<'a> Run<'a> {
             stream: target.clone(),
             request,
             others: Vec::new(),
+            is_unknown: false,
         };
         let answer = command.route_by(self.app, self.deadline).await?;
         answer.map_err(|error| Box::new(error.into()))
