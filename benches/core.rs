@@ -190,6 +190,7 @@ fn node(runtime: &Runtime, dir: &TempDir) -> Node {
     let mut settings = Settings::default();
     settings.node.data_dir = dir.path().join("data");
     settings.http.listen = "127.0.0.1:0".parse().unwrap();
+    settings.cluster.shards = 8;
     settings.actors.max_resident = 64;
     let node = runtime
         .block_on(NodeBuilder::default().samples().start(settings))

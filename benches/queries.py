@@ -85,6 +85,7 @@ def running(binary: str, store: str, directory: Path) -> Iterator[Node]:
     config.write_text(
         f'node.data_dir = "{directory}/data"\nhttp.listen = "127.0.0.1:{port}"\n'
         f'cluster.listen = "127.0.0.1:{free_port()}"\nprojections.store = "{store}"\nlog.level = "error"\n'
+        "cluster.shards = 8\nmodules.samples = true\n"
     )
     with subprocess.Popen([binary, "serve", "--config", config]) as process:
         try:

@@ -12,6 +12,7 @@ mod error;
 mod format_gate;
 mod groups;
 mod hidden_types;
+pub(crate) mod inheritance;
 mod members;
 mod open_files;
 mod outbox;

@@ -80,7 +80,6 @@ impl TestNode {
         settings.http.listen = (Ipv4Addr::LOCALHOST, 0).into();
         settings.http.shutdown_linger_ms = 0;
         settings.cluster.listen = (Ipv4Addr::LOCALHOST, 0).into();
-        settings.cluster.shards = 1;
         settings.journal.reserve_free_bytes = 0;
         configure(&mut settings);
 

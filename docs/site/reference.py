@@ -156,7 +156,7 @@ def problems(catalogue: str) -> Iterator[str]:
 @contextmanager
 def running_node(binary: Path) -> Iterator[str]:
     """Gives the address of a temporary node, which its log names."""
-    variables = {"PHALANX__HTTP__LISTEN": "127.0.0.1:0", "PHALANX__CLUSTER__SHARDS": "1"}
+    variables = {"PHALANX__HTTP__LISTEN": "127.0.0.1:0", "PHALANX__MODULES__SAMPLES": "true"}
     with (
         tempfile.TemporaryDirectory() as home,
         subprocess.Popen([binary, "serve"], cwd=home, env=variables, stderr=subprocess.PIPE, text=True) as node,

@@ -9,5 +9,5 @@ use phalanx::node::Node;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    phalanx::cli::run(std::env::args_os(), || Node::builder().samples())
+    phalanx::cli::run(std::env::args_os(), || Node::builder().optional_samples())
 }

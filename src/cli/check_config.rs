@@ -19,7 +19,7 @@ use phalanx_projection::StoreAddress;
 use serde_json::{Value, json};
 
 use super::{output, settings};
-use crate::node::NodeBuilder;
+use crate::node::{NodeBuilder, inheritance};
 
 /// The maximum column for the comments that show where each setting came from. Without it, one long value would widen
 /// every line.
@@ -77,7 +77,7 @@ pub(super) fn warnings(loaded: &LoadedSettings) -> Vec<String> {
 /// Loads the settings as `serve` does, and also checks that peers would accept them.
 fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, SettingsError> {
     let loaded = settings::load(file)?;
-    let node = node.with_samples(loaded.settings.modules.samples);
+    let node = node.with_samples(loaded.settings.modules.samples != Some(false));
     for warning in warnings(&loaded) {
         settings::warn(&warning);
     }
@@ -112,6 +112,7 @@ fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, Settin
         Some(found) => settings::warn(&found.message),
         None => {}
     }
+    refused.extend(inheritance::conflicts(&loaded.settings));
     loaded.refuse_for(refused)?;
     Ok(loaded)
 }

@@ -49,7 +49,7 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
-        let loaded = match settings::load(self.config.as_deref()) {
+        let mut loaded = match settings::load(self.config.as_deref()) {
             Ok(loaded) => loaded,
             Err(error) => return output::unusable(&error),
         };
@@ -58,6 +58,11 @@ impl Arguments {
         }
         if let Err(error) = telemetry::init(&loaded.settings.log) {
             return output::failed(&error);
+        }
+        if loaded.settings.cluster.shards == 0 {
+            // Without a readable format file, the recovery fails with the reason.
+            let found = phalanx_journal::identify(&loaded.settings.node.data_dir);
+            loaded.settings.cluster.shards = found.map_or(1, |it| it.shards);
         }
         let owner = Owner::of(&loaded.settings.node.data_dir);
         let code = self.recover(&loaded.settings);

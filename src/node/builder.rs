@@ -23,6 +23,7 @@ use self::application::Application;
 pub(crate) use self::journal::journal_options;
 pub(crate) use self::listener::listen;
 use phalanx_auth::Catalog;
+use phalanx_base::cluster_facts::ClusterFacts;
 use phalanx_base::settings::Settings;
 use phalanx_base::telemetry::metrics;
 use phalanx_cluster::effects::calls;
@@ -39,7 +40,28 @@ use phalanx_domain::{
 use phalanx_modules::EngineOptions;
 
 use super::process::reload::SettingsFile;
-use super::{NodeError, hidden_types};
+use super::{NodeError, hidden_types, inheritance};
+
+/// The names of the samples' aggregate types.
+pub(super) const SAMPLE_TYPES: [&str; 7] = [
+    Account::TYPE,
+    Order::TYPE,
+    Prescription::TYPE,
+    WorkshopDay::TYPE,
+    Transfer::TYPE,
+    StandingOrder::TYPE,
+    Customer::TYPE,
+];
+
+/// Whether a program has the samples, and whether they run if `modules.samples` is `"auto"`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Samples {
+    #[default]
+    Absent,
+    /// They run if the cluster has them.
+    Optional,
+    Wanted,
+}
 
 /// Collects a node's aggregate types, transactions, reactors, projections, publications and inboxes.
 #[derive(Debug, Default)]
@@ -54,9 +76,8 @@ pub struct NodeBuilder {
     refused_publication: Option<PublicationError>,
     refused_inbox: Option<InboxError>,
     validates_commands: bool,
-    /// Whether `samples` was called. The samples are registered only later, once it is known whether the settings
-    /// disable them.
-    wants_samples: bool,
+    /// The samples are registered only once it is known whether they run.
+    samples: Samples,
     pub(crate) engines: EngineOptions,
     pub(crate) application: Application,
     settings_file: Option<Box<SettingsFile>>,
@@ -184,8 +205,34 @@ impl NodeBuilder {
     /// `modules.samples = false` leaves out all samples.
     #[must_use]
     pub fn samples(mut self) -> Self {
-        self.wants_samples = true;
+        self.samples = Samples::Wanted;
         self
+    }
+
+    /// Like [`Self::samples`], but they run only if the settings or the cluster say so. For the `phalanx` binary.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn optional_samples(mut self) -> Self {
+        self.samples = Samples::Optional;
+        self
+    }
+
+    /// Completes the shard count in `settings`, and returns the facts with which the node starts. Safe to cancel.
+    async fn inherit(samples: Samples, settings: &mut Settings) -> Result<ClusterFacts, NodeError> {
+        settings.validate()?;
+        let has_samples = match samples {
+            Samples::Absent => Some(false),
+            Samples::Optional => settings.modules.samples,
+            Samples::Wanted => settings.modules.samples.or(Some(true)),
+        };
+        let inherited = Box::pin(inheritance::find(settings, has_samples.is_none())).await?;
+        if settings.cluster.shards == 0 {
+            settings.cluster.shards = inherited.shards;
+        }
+        Ok(ClusterFacts {
+            has_samples: has_samples.unwrap_or(inherited.facts.has_samples),
+            has_policy: settings.auth.is_on() || inherited.facts.has_policy,
+        })
     }
 
     /// Configures the node for `phalanx dev`, where `token` may deploy modules.
@@ -200,14 +247,15 @@ impl NodeBuilder {
         mut self,
         mut types: impl Iterator<Item = &'a str>,
     ) -> Self {
-        let samples = Self::default().samples().with_samples(true);
-        self.wants_samples &= !types.any(|name| samples.types.get(name).is_some());
+        if types.any(|name| SAMPLE_TYPES.contains(&name)) {
+            self.samples = Samples::Absent;
+        }
         self
     }
 
-    /// Adds the samples, if they were asked for and `are_allowed`, which is the setting `modules.samples`.
+    /// Adds the samples, if the program has them and they `are_allowed`.
     pub(crate) fn with_samples(mut self, are_allowed: bool) -> Self {
-        if !self.wants_samples || !are_allowed {
+        if self.samples == Samples::Absent || !are_allowed {
             return self;
         }
         if self.publications.get(Erasures::NAME).is_none() {
@@ -257,8 +305,8 @@ impl NodeBuilder {
     }
 
     /// Adds the samples and validates all registrations.
-    fn checked(mut self, settings: &Settings) -> Result<Self, NodeError> {
-        self = self.with_samples(settings.modules.samples);
+    fn checked(mut self, settings: &Settings, has_samples: bool) -> Result<Self, NodeError> {
+        self = self.with_samples(has_samples);
         self.check_calls(settings)?;
         if let Some(error) = self.refused {
             return Err(error.into());
@@ -281,9 +329,10 @@ impl NodeBuilder {
         if self.validates_commands {
             self.types.validate_commands()?;
         }
-        // A node with `modules.samples = false` may have no compiled-in types, because it can get all its
-        // types from modules.
-        if self.types.iter().next().is_none() && settings.modules.samples {
+        // The stock node, and one with `modules.samples = false`, can get all their types from modules.
+        let may_be_empty =
+            self.samples == Samples::Optional || settings.modules.samples == Some(false);
+        if self.types.iter().next().is_none() && !may_be_empty {
             return Err(NodeError::NoTypes);
         }
         Ok(self)

@@ -136,6 +136,12 @@ pub enum NodeError {
         #[source]
         source: std::io::Error,
     },
+    /// The data directory's file `facts` and its spare cannot be read.
+    #[error(
+        "failed to read the cluster's facts: {0}. Put the file back, or delete it and its spare, and check [auth] and \
+         modules.samples"
+    )]
+    Facts(#[source] std::io::Error),
     /// The runtime could not be started.
     #[error("failed to start the runtime: {0}")]
     Runtime(#[source] std::io::Error),

@@ -185,7 +185,7 @@ pub(crate) fn replication_factor(settings: &Settings) -> usize {
     usize::try_from(settings.cluster.replication_factor).unwrap_or(usize::MAX)
 }
 
-fn security(settings: &Settings) -> Result<Security, NodeError> {
+pub(super) fn security(settings: &Settings) -> Result<Security, NodeError> {
     let Some(files) = TlsFiles::of(&settings.transport.tls) else {
         return Ok(Security::Plaintext);
     };

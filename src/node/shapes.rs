@@ -212,6 +212,11 @@ impl ShapeCheck {
     }
 }
 
+/// Reads a node's cached catalog of event shapes.
+pub(super) fn cached_in(data_dir: &Path) -> Result<Catalog, ShapeFailure> {
+    Ok(file::read(data_dir)?)
+}
+
 /// Reads a stopped node's catalog of event shapes. It merges the catalog in the log, if any, with the cache file.
 pub(crate) fn in_directory(
     data_dir: &Path,
@@ -237,7 +242,7 @@ pub(crate) fn in_damaged_directory(
     journal: &Journal,
     shards: u32,
 ) -> Result<Catalog, ShapeFailure> {
-    in_directory(data_dir, journal, shards).or_else(|_| Ok(file::read(data_dir)?))
+    in_directory(data_dir, journal, shards).or_else(|_| cached_in(data_dir))
 }
 
 /// Makes this process decode events using `catalog`, for offline commands.

@@ -1,5 +1,7 @@
 //! Data from earlier releases stays readable. Each `tests/fixtures/format-<n>` holds a release's data
 //! directory and responses. From format 2 on it also holds a backup and unfinished work.
+//!
+//! The data opens and restores with settings that name neither its shard count nor the samples.
 
 mod clusters;
 mod erasure;
@@ -238,7 +240,7 @@ fn stop_and_verify(mut node: Node, setup: &NodeSetup) {
 #[test]
 fn a_data_directory_of_format_1_opens_whole() {
     let (directory, answers) = unpack("1", &["data"]);
-    let setup = setup(directory.path());
+    let setup = setup(directory.path()).inheriting();
     let node = setup.start();
 
     assert_whole(&node, &answers);
@@ -251,7 +253,8 @@ fn a_later_data_directory_opens_whole_and_continues_its_work_and_its_backup() {
     for format in FORMATS_WITH_WORK {
         let (directory, answers) = unpack(format, &["data", "backup"]);
         let url = backup::file_url(&directory.path().join("backup"));
-        let setup = setup_for(directory.path(), &answers).set("BACKUP__URL", &url);
+        let setup = setup_for(directory.path(), &answers).inheriting();
+        let setup = setup.set("BACKUP__URL", &url);
         let node = setup.start();
 
         assert_whole(&node, &answers);
@@ -271,7 +274,7 @@ fn a_released_backup_restores_whole_and_continues_its_work() {
     for format in FORMATS_WITH_WORK {
         let (directory, answers) = unpack(format, &["backup"]);
         let url = backup::file_url(&directory.path().join("backup"));
-        let setup = setup_for(directory.path(), &answers);
+        let setup = setup_for(directory.path(), &answers).inheriting();
         backup::restore(&setup, &url, &["--point", "recorded"]).ok();
         let node = setup.start();
 

@@ -70,8 +70,6 @@ fn by_the_manual(root: &Path) -> Cluster {
             .replace("/mnt/backups", &root.to_string_lossy());
         write(home.join("node.toml"), &settings);
     }
-    // The manual's roles name the samples.
-    cluster.set_up(|setup| setup.set("MODULES__SAMPLES", true));
     // The harness's own count would override the manual's.
     cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1));
     cluster

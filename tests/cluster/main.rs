@@ -11,6 +11,7 @@ mod clocks;
 mod doctor;
 mod effects;
 mod erasure;
+mod inheritance;
 mod members;
 mod modules;
 mod repairs;

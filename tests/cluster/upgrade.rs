@@ -20,7 +20,7 @@ const MODULE: &str = r#"export default { api: 3, aggregates: { lamp: {
 } } };"#;
 
 /// `None` skips the test.
-fn last_release(test: &str) -> Option<String> {
+pub(crate) fn last_release(test: &str) -> Option<String> {
     let binary = build::named_by("PHALANX_OLDER");
     if binary.is_none() {
         skipped(test, "needs the last release, which `make upgrade` builds");

@@ -58,6 +58,7 @@ def node_for(binary: Path, origin: str, program: str) -> Iterator[str]:
             "PHALANX__HTTP__ALLOWED_ORIGINS": origin,
             "PHALANX__CLUSTER__LISTEN": f"127.0.0.1:{free_port()}",
             "PHALANX__JOURNAL__RESERVE_FREE_BYTES": "0",
+            "PHALANX__MODULES__SAMPLES": "true",
             "PHALANX__LOG__LEVEL": "error",
         }
         with subprocess.Popen([*DIE_WITH_PARENT, binary, "serve"], env=os.environ | settings) as node:

@@ -29,7 +29,8 @@ def image(instruction: str) -> list[str]:
     return re.findall(rf"^{instruction} (.*)$", stage, re.MULTILINE)
 
 
-IMAGE_ENVIRONMENT = dict(pair.split("=", 1) for pair in image("ENV"))
+# The checks store sample accounts.
+IMAGE_ENVIRONMENT = dict(pair.split("=", 1) for pair in image("ENV")) | {"PHALANX__MODULES__SAMPLES": "true"}
 
 
 def directory(path: Path, owner: str, mode: int) -> Path:

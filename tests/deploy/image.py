@@ -110,6 +110,8 @@ def run(image: Path, publish: str, volumes: list[str]) -> None:
     address, port = publish.rsplit(":", 1)
     assert variables["PHALANX__HTTP__LISTEN"] == f"0.0.0.0:{port}" and address.startswith("127.0.0.1:")
     variables |= {"PHALANX__HTTP__LISTEN": address, "PHALANX__CLUSTER__LISTEN": os.environ["PHALANX__CLUSTER__LISTEN"]}
+    # The stock node with its samples stands in for the project's program.
+    variables["PHALANX__MODULES__SAMPLES"] = "true"
     command = json.loads(last["ENTRYPOINT"]) + json.loads(last["CMD"])
     os.chdir(root / last["WORKDIR"].lstrip("/"))
     os.execve(root / "usr/local/bin" / command[0], command, variables)

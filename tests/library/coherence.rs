@@ -20,7 +20,7 @@ impl<E: Error + 'static> From<E> for AppError {
 fn a_program_converts_any_error_into_its_own() {
     let validate = |settings: Settings| -> Result<(), AppError> { Ok(settings.validate()?) };
     let mut settings = Settings::default();
-    settings.cluster.shards = 0;
+    settings.cluster.shards = 5000;
 
     let AppError(error) = validate(settings).unwrap_err();
 

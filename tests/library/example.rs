@@ -58,6 +58,6 @@ async fn a_test_node_works_in_an_async_test_and_cleans_up() {
 #[should_panic(expected = "cluster.shards")]
 fn a_test_node_names_an_invalid_setting() {
     let _node = TestNode::start_with(Node::builder().samples(), |settings| {
-        settings.cluster.shards = 0;
+        settings.cluster.shards = 5000;
     });
 }

@@ -49,6 +49,7 @@ class WithNode(unittest.TestCase):
             "PHALANX__HTTP__LISTEN": "127.0.0.1:0",
             "PHALANX__CLUSTER__LISTEN": "127.0.0.1:0",
             "PHALANX__CLUSTER__SHARDS": "2",
+            "PHALANX__MODULES__SAMPLES": "true",
             "PHALANX__JOURNAL__RESERVE_FREE_BYTES": "0",
         }
         log = cls.folder / "log"

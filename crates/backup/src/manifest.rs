@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::replay::ports::Feed;
+use phalanx_base::cluster_facts::ClusterFacts;
 use phalanx_base::timeline;
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,9 @@ pub(super) struct Manifest {
     /// The import time, if an import created the timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) imported: Option<Timestamp>,
+    /// What a restore and a standby inherit. `None` if release 0.6.0 or an earlier one wrote the manifest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) facts: Option<ClusterFacts>,
 }
 
 impl Manifest {
@@ -38,6 +42,7 @@ impl Manifest {
             timeline,
             started: None,
             imported: None,
+            facts: None,
         }
     }
 
@@ -97,11 +102,13 @@ pub(super) async fn claim(
     cluster: &str,
     layout: &Layout,
     promoted_us: i64,
+    facts: ClusterFacts,
 ) -> Result<(), BackupError> {
     let (store, timeline) = (&folder.store, folder.timeline);
     let name = Manifest::name(timeline);
     if !store.exists(&name).await? {
         let mut manifest = Manifest::new(cluster, layout, timeline);
+        manifest.facts = Some(facts);
         if timeline > 0 {
             let gap = timeline::record_at(feed, folder.shard, timeline - 1).await?;
             let time = (gap.as_ref())
@@ -122,4 +129,19 @@ pub(super) async fn claim(
         return Err(BackupError::Foreign { object });
     }
     Ok(())
+}
+
+/// Brings the facts in a timeline's manifest up to date. Call it only once the backup is known to be this cluster's.
+pub(super) async fn update_facts(
+    store: &Store,
+    timeline: u64,
+    mut facts: ClusterFacts,
+) -> Result<(), BackupError> {
+    let mut manifest = Manifest::read(store, timeline).await?;
+    facts.has_policy |= manifest.facts.is_some_and(|it| it.has_policy);
+    if manifest.facts.replace(facts) == Some(facts) {
+        return Ok(());
+    }
+    let name = Manifest::name(timeline);
+    store.replace(&name, objects::seal(&manifest)).await
 }

@@ -18,6 +18,7 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Journal as _, JournalError, SystemClock};
+use phalanx_base::cluster_facts::ClusterFacts;
 use phalanx_base::settings::Settings;
 use phalanx_base::timeline::{self, TimelineName};
 use phalanx_base::util::files::is_ignored_entry;
@@ -165,6 +166,12 @@ impl NewDirectory {
             });
         }
         Ok(directory)
+    }
+
+    /// Gives the new cluster the facts of the one that it copies.
+    pub(super) fn inherit(&self, facts: ClusterFacts) -> Result<(), DirectoryError> {
+        let path = self.staging.path();
+        facts.store(&path).map_err(io_error(&path))
     }
 
     /// The last position pushed to a shard.

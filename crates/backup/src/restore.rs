@@ -62,7 +62,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error(
-        "the backup has {stored} shards, but cluster.shards is {configured}; set it to {stored}, or change the count \
+        "the backup has {stored} shards, but cluster.shards is {configured}; remove that key, or change the count \
          with --shards {configured}"
     )]
     Shards { stored: u32, configured: u32 },
@@ -142,7 +142,7 @@ pub async fn restore(
     let is_assumed = listed.manifest.is_err();
     let manifest = if options.allow_loss {
         let configured =
-            Layout::with_boundaries(settings.cluster.shards, options.boundaries.clone());
+            Layout::with_boundaries(settings.cluster.shards.max(1), options.boundaries.clone());
         (listed.manifest_or_assumed(store, &configured)).await?
     } else {
         listed.manifest?
@@ -225,6 +225,9 @@ pub async fn restore(
         start: timeline,
         is_drill: options.drill,
     };
+    if let Some(facts) = cut.manifest.facts {
+        log.directory.inherit(facts)?;
+    }
     log.directory.finish(name).await?;
     Ok(Restored {
         from_timeline,
@@ -256,7 +259,9 @@ fn new_layout(
     let stored = old.shards();
     match options.shards {
         Some(shards) => Ok(Layout::with_boundaries(shards, options.boundaries.clone())),
-        None if stored != configured => Err(RestoreError::Shards { stored, configured }),
+        None if ![0, stored].contains(&configured) => {
+            Err(RestoreError::Shards { stored, configured })
+        }
         None if *old.boundaries() != options.boundaries => Err(RestoreError::Boundaries {
             stored: describe(old.boundaries()),
             configured: describe(&options.boundaries),

@@ -13,6 +13,7 @@ use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::layout::Layout;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+use phalanx_base::cluster_facts::ClusterFacts;
 use phalanx_base::timeline;
 use phalanx_base::util::blocking;
 use phalanx_base::util::failpoints::crash_point;
@@ -53,8 +54,9 @@ impl Shipper {
         cluster: &str,
         layout: &Layout,
         promoted_us: i64,
+        facts: ClusterFacts,
     ) -> Result<Self, BackupError> {
-        claim(&folder, &*feed, cluster, layout, promoted_us).await?;
+        claim(&folder, &*feed, cluster, layout, promoted_us, facts).await?;
         let noted = match folder.head().await {
             // A damaged `head` object can be ignored: it is only a hint here, and is rewritten below.
             Err(BackupError::Damaged { .. }) => None,

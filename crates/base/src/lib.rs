@@ -8,6 +8,7 @@
 )]
 
 pub mod claim_source;
+pub mod cluster_facts;
 pub mod settings;
 pub mod telemetry;
 pub mod timeline;

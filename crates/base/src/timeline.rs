@@ -24,6 +24,7 @@ use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use self::role::SharedRole;
 #[doc(hidden)]
 pub use self::role::{ClusterRole, Mode, STANDBY_GAP};
+use crate::cluster_facts::KnownFacts;
 use crate::util::files::{open_and_restore, replace_with_backup};
 
 /// The aggregate type of gap records, which occupy log positions but hold no events.
@@ -92,6 +93,7 @@ struct Inner {
     may_be_standby: Arc<AtomicBool>,
     undecided: Mutex<Option<Undecided>>,
     role: SharedRole,
+    facts: KnownFacts,
 }
 
 /// A data directory that has no stored timeline yet. It can adopt any timeline for as long as `is_blank` returns true.
@@ -125,12 +127,19 @@ impl Timeline {
             may_be_standby: Arc::new(AtomicBool::new(name.start >= STANDBY_GAP)),
             undecided: Mutex::new(undecided),
             role: SharedRole::default(),
+            facts: KnownFacts::default(),
         })))
     }
 
     /// The first position of this timeline's own events, which is also its name.
     pub fn start(&self) -> u64 {
         self.0.start.load(Ordering::Acquire)
+    }
+
+    /// The facts of the cluster that runs on this timeline.
+    #[doc(hidden)]
+    pub fn facts(&self) -> &KnownFacts {
+        &self.0.facts
     }
 
     /// Whether this timeline comes from `restore --drill` or `standby promote --drill`.

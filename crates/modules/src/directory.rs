@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use phalanx_actors::format::modules::{self, Content};
+use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_base::util::files::{remove_if_present, replace_synced};
 use phalanx_journal::Journal;
 
-use super::index::{Index, Texts, sha256};
+use super::index::{Entry, Index, Texts, sha256};
 use super::loader::Installed;
 
 const HEAD_FILE: &str = "head";
@@ -49,9 +50,26 @@ impl Stored {
         Some(Self { head, texts })
     }
 
+    /// The names of the active modules' aggregate types. It runs no code.
+    pub fn aggregate_types(&self) -> Vec<String> {
+        let index = self.texts.get(&self.head.text);
+        let index = index.and_then(|it| serde_json::from_str::<Index>(it).ok());
+        let entries = index.iter().flat_map(|it| it.modules.values());
+        let manifests = entries.filter_map(Entry::active).filter_map(|version| {
+            serde_json::from_str::<Manifest>(self.texts.get(&version.manifest)?).ok()
+        });
+        let aggregates = manifests.flat_map(|it| it.aggregates);
+        aggregates.map(|it| it.name).collect()
+    }
+
+    /// Reads the revision in `data_dir/modules`. Does blocking I/O.
+    pub fn copied_in(data_dir: &Path) -> Option<Self> {
+        Directory::new(data_dir).read()
+    }
+
     /// Reads the newest revision that is stored in `data_dir/modules` or in the journal. Does blocking I/O.
     pub fn in_directory(data_dir: &Path, journal: &Journal, shards: u32) -> Option<Self> {
-        let copied = Directory::new(data_dir).read();
+        let copied = Self::copied_in(data_dir);
         // Ignore read errors. A damaged replica is reported elsewhere, and the node then gets the modules from other
         // members.
         let content = |stream| newest_content(journal, shards, &stream).ok().flatten();

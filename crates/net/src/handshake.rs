@@ -10,9 +10,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
 use parking_lot::RwLock;
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::layout::Boundaries;
+use phalanx_base::cluster_facts::Inheritance;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -40,6 +42,14 @@ mod versions;
 /// The request header that carries the number of nodes that bootstrapped the caller's cluster; see
 /// [`peer_addresses::PeerAddresses::founders`].
 pub(crate) const FOUNDERS: &str = "phalanx-founders";
+
+/// The header in which both ends of a connection tell their cluster's facts. Release 0.6.0 ignores it.
+const FACTS: &str = "phalanx-facts";
+
+/// The facts that a peer has told in its request or response.
+pub(crate) fn facts_in(headers: &HeaderMap) -> Option<Inheritance> {
+    Inheritance::from_json(headers.get(FACTS)?.as_bytes())
+}
 
 /// The `kind` of a refusal frame if the refusing node already belongs to a cluster and the caller is not a member of
 /// that cluster.
@@ -310,6 +320,21 @@ impl Identity {
 
     fn has_cluster(&self) -> bool {
         self.has_history.load(Ordering::Acquire) || self.founded.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn tell_facts(&self, headers: &mut HeaderMap) {
+        let (shards, facts) = (self.me.shards, self.timeline.facts().get());
+        if let Ok(value) = HeaderValue::try_from(Inheritance { shards, facts }.to_json()) {
+            headers.insert(FACTS, value);
+        }
+    }
+
+    /// Notes the policy of an accepted peer, if this node is only now joining it. An existing member does not, so
+    /// that it keeps serving while `[auth]` is turned on node by node.
+    pub(crate) fn inherit(&self, told: Option<Inheritance>) {
+        if !self.has_cluster() && told.is_some_and(|it| it.facts.has_policy) {
+            self.timeline.facts().note_policy();
+        }
     }
 
     pub(crate) fn refusal_frame(&self, refusal: &Refusal, text: String) -> Frame {

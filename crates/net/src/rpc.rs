@@ -2,6 +2,7 @@
 
 mod calls;
 mod inline_executor;
+pub mod inquiry;
 mod lanes;
 mod mtu_probe;
 pub mod peers;

@@ -43,8 +43,10 @@ impl Arguments {
     fn import(self, node: NodeBuilder) -> Result<ExitCode, ExitCode> {
         let mut settings = offline::load_settings(self.config.as_deref())?;
         let (types, modules) = super::code::load(node, &settings.modules, None, &self.modules)?;
-        let layout =
-            Layout::with_boundaries(settings.cluster.shards, settings.cluster.boundaries.clone());
+        let layout = Layout::with_boundaries(
+            settings.cluster.shards.max(1),
+            settings.cluster.boundaries.clone(),
+        );
         if let Some(data_dir) = self.data_dir {
             settings.node.data_dir = data_dir;
         }

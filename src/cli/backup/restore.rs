@@ -283,7 +283,7 @@ fn describe(restored: &Restored, settings: &Settings) -> String {
         settings.node.id
     )
     .ok();
-    if *shards != settings.cluster.shards {
+    if ![0, *shards].contains(&settings.cluster.shards) {
         writeln!(text, "- set cluster.shards = {shards}").ok();
     }
     if restored.is_rehashed {

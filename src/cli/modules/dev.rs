@@ -171,7 +171,7 @@ impl Arguments {
             variables.push((name.into(), file.into()));
         }
         let mut loaded = Settings::load_with(self.config.as_deref(), variables)?;
-        loaded.settings.modules.samples = false;
+        loaded.settings.modules.samples = Some(false);
         Ok((reloader, settings::check_files(loaded)?))
     }
 

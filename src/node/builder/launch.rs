@@ -15,6 +15,7 @@ use phalanx_auth::Catalog;
 use phalanx_auth::usage::Pools;
 use phalanx_backup::switch::{Switch, SwitchDeps};
 use phalanx_backup::{Backup, Store};
+use phalanx_base::cluster_facts::ClusterFacts;
 use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::public_url::PublicUrl;
 use phalanx_base::settings::values::roles::Role;
@@ -55,17 +56,21 @@ use crate::node::{Node, NodeError, format_gate, members, open_files, outbox, rea
 
 impl NodeBuilder {
     /// Starts the node and returns once it listens. Shards elect their leaders soon after; `/readyz` reports
-    /// when all have one.
+    /// when all have one. A new node that joins a cluster may first wait for a member to tell it the shard count.
     ///
     /// # Errors
     /// See [`NodeError`].
-    pub async fn start(self, settings: Settings) -> Result<Node, NodeError> {
-        Tasks::default().scope(self.launch(settings)).await
+    pub async fn start(self, mut settings: Settings) -> Result<Node, NodeError> {
+        let facts = Self::inherit(self.samples, &mut settings).await?;
+        Tasks::default().scope(self.launch(settings, facts)).await
     }
 
     /// Starts the node. Its background tasks are supervised by `Tasks::current()`.
-    pub(super) async fn launch(self, settings: Settings) -> Result<Node, NodeError> {
-        settings.validate()?;
+    pub(super) async fn launch(
+        self,
+        settings: Settings,
+        facts: ClusterFacts,
+    ) -> Result<Node, NodeError> {
         let tasks = Tasks::current();
         let Self {
             types,
@@ -76,7 +81,7 @@ impl NodeBuilder {
             settings_warnings,
             deployer,
             ..
-        } = self.checked(&settings)?;
+        } = self.checked(&settings, facts.has_samples)?;
         application.check_exposure(&settings)?;
         application.configure_calls(&settings.app)?;
         let mut sinks = Sinks::new(&settings.sinks)?;
@@ -94,7 +99,13 @@ impl NodeBuilder {
         let journal = open_journal(&settings, Arc::clone(&clock) as _).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
         let store = backup_store.as_ref();
-        let joining = Box::pin(Launch::join(&settings, types, journal, clock, store));
+        let prepared = Box::pin(standby::prepare(&settings, &journal, store)).await?;
+        // `phalanx dev` may run with a policy on one day and without on the next.
+        let may_serve = settings.auth.is_on() || settings.auth.open || engines.is_development;
+        (prepared.timeline.facts()).begin(&settings.node.data_dir, facts, may_serve);
+        let joining = Box::pin(Launch::join(
+            &settings, types, journal, clock, store, prepared,
+        ));
         let (members, probe, mut launch) = joining.await?;
         launch
             .core
@@ -225,6 +236,7 @@ impl<'a> Launch<'a> {
         journal: Journal,
         clock: Arc<ClusterClock>,
         backup_store: Option<&Store>,
+        prepared: Prepared,
     ) -> Result<(Members, NonMemberProbe, Self), NodeError> {
         let member_cache = Arc::new(members::member_cache(settings, &journal)?);
         let is_alone = members::is_alone(settings, &member_cache);
@@ -232,7 +244,7 @@ impl<'a> Launch<'a> {
             timeline,
             source_store,
             may_be_standby,
-        } = Box::pin(standby::prepare(settings, &journal, backup_store)).await?;
+        } = prepared;
         let has_own_shapes = is_alone && !may_be_standby;
         let shapes = ShapeCheck::begin(settings, types.shapes(), &journal, has_own_shapes)?;
         if !is_alone {

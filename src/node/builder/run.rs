@@ -101,23 +101,34 @@ impl NodeBuilder {
             .map_or(stopped, |panic| Err(panic.into()))
     }
 
-    async fn run_until_stopped(mut self, settings: Settings) -> Result<Stopped, NodeError> {
+    async fn run_until_stopped(mut self, mut settings: Settings) -> Result<Stopped, NodeError> {
         // Install the signal handlers first, because a partly started node may already be serving and must stop
         // gracefully.
-        let mut signals = Signals::listen(self.settings_file.take()).map_err(NodeError::Runtime)?;
+        let file = self.settings_file.take();
+        let loaded = file.as_ref().map(|it| it.loaded.clone());
+        let mut signals = Signals::listen(file).map_err(NodeError::Runtime)?;
         let notifier = Notifier::from_environment();
         let stop_limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;
-        tokio::select! {
-            () = prerequisites::wait(&settings, &notifier) => notifier.status("starting"),
+        let samples = self.samples;
+        let preparing = async {
+            prerequisites::wait(&settings, &notifier).await;
+            notifier.status("starting");
+            Self::inherit(samples, &mut settings).await
+        };
+        let facts = tokio::select! {
+            facts = preparing => facts?,
             signal = signals.next() => {
                 tracing::info!(signal, "asked to stop");
                 return Ok(Stopped::Gracefully);
             }
+        };
+        if let Some(loaded) = loaded {
+            loaded.fit_inherited_shards(&mut settings);
         }
         let newcomer = Newcomer::of(&settings);
         let data_dir = settings.node.data_dir.clone();
         let mut restarts = false;
-        let mut starting = Box::pin(self.launch(settings));
+        let mut starting = Box::pin(self.launch(settings, facts));
         let mut started = tokio::select! {
             node = &mut starting => Some(node?),
             signal = signals.next() => {

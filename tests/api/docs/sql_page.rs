@@ -29,7 +29,6 @@ warning: Europe/Berlin skips or repeats 2024-10-27 02:30:00; assuming 2024-10-27
 cat > node.toml <<END
 node.data_dir = "data"
 http.listen = "127.0.0.1:8081"
-modules.samples = false
 END
 phalanx import --config node.toml --module billing.ts events.ndjson
 phalanx serve --config node.toml > node.log 2>&1 &

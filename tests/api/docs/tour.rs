@@ -21,7 +21,7 @@ const SHOWN: [&str; 16] = [
     "idempotent-replay: true",
     r#""rejection":"insufficient-funds""#,
     r#""balance_cents":15000"#,
-    r#""position":"6:2""#,
+    r#""position":"0:2""#,
     r#"{"rows":[{"id":"a-1""#,
     r#""sequence_number":2"#,
     r#""id":"account/a-1/2""#,
@@ -76,7 +76,7 @@ fn the_tour_does_what_it_says() {
         return;
     }
     // Use the shard count of `config/node.toml`, so that positions match the page.
-    let fixture = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 8));
+    let fixture = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 1));
     let address = fixture.setup.address.to_string();
     let mut deposited = Value::Null;
     for (script, expected) in steps(&address) {

@@ -76,6 +76,7 @@ fn assert_serves(format: &str) {
     }
     let histories = answers.get("members");
     let mut cluster = cluster_in(directory.path(), histories.is_some());
+    cluster.set_up(NodeSetup::inheriting);
     cluster.start_all();
 
     for node in 1..=3 {

@@ -185,7 +185,7 @@ fn the_training_runs_on_the_stock_node_and_leaves_nothing() {
     let mut train = Command::new(source(".ci/train"));
     train.arg(binary()).arg("3").env("TMPDIR", directory.path());
     // The caller's settings must not reach the nodes.
-    train.env("PHALANX__CLUSTER__SHARDS", "0");
+    train.env("PHALANX__CLUSTER__SHARDS", "5000");
 
     Ran::of(train).ok();
 

@@ -26,7 +26,7 @@ fn settings(directory: &Path) -> (PathBuf, Vec<SocketAddr>) {
         all.push(http);
         let mut text = format!(
             "[node]\nid = {id}\n[http]\nlisten = \"{http}\"\n[cluster]\nlisten = \"{member}\"\n\
-             shards = 4\n"
+             shards = 4\n[modules]\nsamples = true\n"
         );
         for (other, address) in members.iter().enumerate().filter(|(other, _)| *other != n) {
             let id = other + 1;

@@ -82,6 +82,7 @@ class Cluster:
             auth.policy_file = "{self.directory}/policy.toml"
             backup.url = "{f"file://{self.directory}/backup" if is_alone else ""}"
             journal.reserve_free_bytes = 0
+            modules.samples = true
             # A busy machine should cause no election.
             raft = {{ election_timeout_min_ms = 900, election_timeout_max_ms = 1200 }}
             {self.settings}

@@ -148,6 +148,13 @@ impl Cluster {
         stopped.stop();
     }
 
+    /// Stops a node, and starts it with changed settings without waiting for it.
+    pub fn restart_with(&mut self, node: u64, change: impl FnOnce(NodeSetup) -> NodeSetup) {
+        self.stop(node);
+        self.setups[index(node)] = change(self.setups[index(node)].clone());
+        self.start(node);
+    }
+
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.setups.iter().map(|setup| setup.address).collect()
     }

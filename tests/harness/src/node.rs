@@ -61,6 +61,12 @@ impl NodeSetup {
             binary: binary().to_owned(),
         }
         .set("CLUSTER__SHARDS", SHARDS)
+        .set("MODULES__SAMPLES", true)
+    }
+
+    /// Names neither the shard count nor the samples, so that the node's defaults apply.
+    pub fn inheriting(self) -> Self {
+        self.unset("CLUSTER__SHARDS").unset("MODULES__SAMPLES")
     }
 
     /// A cluster member with its own subdirectory. `members` lists every member's id and cluster address. It uses

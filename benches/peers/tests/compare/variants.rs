@@ -34,7 +34,7 @@ fn a_setting_reaches_the_node_and_its_refusal_is_shown() {
     let Some(mut command) = comparison(scratch.path()) else {
         return skipped("a setting", "phalanx is not built");
     };
-    let output = command.arg("phalanx+cluster.shards=0").output().unwrap();
+    let output = command.arg("phalanx+cluster.shards=5000").output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("PHALANX__CLUSTER__SHARDS"), "{said}");

@@ -31,7 +31,8 @@ export async function startNode(t, settings = {}) {
   assert(process.env.PHALANX_NODE, "PHALANX_NODE must be the path of a phalanx binary");
   const directory = mkdtempSync(join(tmpdir(), "phalanx-client-"));
   const address = `127.0.0.1:${await freePort()}`;
-  const all = { NODE__DATA_DIR: directory, HTTP__LISTEN: address, CLUSTER__SHARDS: "2", JOURNAL__RESERVE_FREE_BYTES: "0", ...settings };
+  const common = { CLUSTER__SHARDS: "2", MODULES__SAMPLES: "true", JOURNAL__RESERVE_FREE_BYTES: "0" };
+  const all = { NODE__DATA_DIR: directory, HTTP__LISTEN: address, ...common, ...settings };
   const env = Object.fromEntries(Object.entries(all).map(([name, value]) => [`PHALANX__${name}`, value]));
   const node = spawn(process.env.PHALANX_NODE, ["serve"], { env, stdio: ["ignore", "ignore", "pipe"] });
   let log = "";

@@ -15,10 +15,11 @@ use phalanx_journal::Journal;
 use super::{DirectoryError, FORMAT, LOCK, io_error};
 
 /// The names, without extensions, of the files that a node writes before it has a log.
-const OWN_FILES: [&str; 16] = [
+const OWN_FILES: [&str; 17] = [
     "ballast",
     "builds",
     "db",
+    "facts",
     "fingerprint",
     FORMAT,
     "issuer-keys",

@@ -58,7 +58,7 @@ pub use self::differences::{BOUNDARIES, missing_settings};
 use self::lag::seconds_since;
 use self::monitor::MonitorError;
 pub use self::objections::WAIVABLE;
-pub use self::registration::{StandbyError, register};
+pub use self::registration::{StandbyError, inheritance, register};
 pub use self::retirement::look_for_successor;
 use self::retirement::{is_retired, seal_of};
 use self::role::RoleCache;
@@ -69,6 +69,8 @@ pub use crate::standbys::{Facts, FindingKind, StandbyState, SwitchFinding};
 use crate::store::Store;
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often each node of a standby without a policy looks whether its source has got one.
+const POLICY_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// How long a status request waits for an answer from a member, a shard or the backup store.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -326,7 +328,29 @@ impl Switch {
                 Box::pin(self.source.watch(backup_interval_s)).await;
             }
         };
+        let watching = join(watching, Box::pin(self.await_source_policy()));
         join(Box::pin(self.keep_refreshing()), watching).await;
+    }
+
+    /// Notes it if the source turns on `[auth]` while this cluster copies it.
+    async fn await_source_policy(&self) {
+        let Some(context) = &self.standby else {
+            return;
+        };
+        let (facts, mut ticks) = (
+            context.timeline.facts(),
+            AlignedInterval::every(POLICY_INTERVAL),
+        );
+        while !facts.get().has_policy {
+            if context.timeline.mode() == Mode::Standby {
+                // The monitor reports a failing store.
+                let found = registration::source_has_policy(&context.store, &context.settings);
+                if found.await.unwrap_or(false) {
+                    facts.note_policy();
+                }
+            }
+            ticks.next().await;
+        }
     }
 
     async fn keep_refreshing(&self) {

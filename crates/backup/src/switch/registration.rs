@@ -1,11 +1,12 @@
 //! Registers a new standby cluster in its source's backup. All initial members of the standby read that registration,
-//! so they agree on the standby's timeline.
+//! so they agree on the standby's timeline. Also reads what a standby inherits from its source.
 
 use std::io;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use phalanx_actors::layout::{Layout, describe};
+use phalanx_base::cluster_facts::Inheritance;
 use phalanx_base::settings::StandbySettings;
 use phalanx_base::timeline::{STANDBY_GAP, choose_start};
 use phalanx_base::util::failpoints::crash_point;
@@ -13,6 +14,7 @@ use phalanx_base::util::log_throttle::LogThrottle;
 
 use crate::catalog::{self, Listed};
 use crate::error::BackupError;
+use crate::manifest::Manifest;
 use crate::objects::ShardFolder;
 use crate::standbys::{Registration, SourceFolder};
 use crate::store::Store;
@@ -49,10 +51,49 @@ pub async fn register(
     settings: &StandbySettings,
     layout: &Layout,
 ) -> Result<u64, StandbyError> {
+    retrying(|| attempt(store, settings, layout)).await
+}
+
+/// The source's shard count and facts.
+pub async fn inheritance(
+    store: &Store,
+    settings: &StandbySettings,
+) -> Result<Inheritance, StandbyError> {
+    let manifest = retrying(|| source_manifest(store, settings)).await?;
+    Ok(Inheritance {
+        shards: manifest.shards,
+        facts: manifest.facts.unwrap_or(Inheritance::FORMER_DEFAULTS.facts),
+    })
+}
+
+/// Whether the source has a policy. A source of release 0.6.0 says so only in the settings that it publishes.
+pub(super) async fn source_has_policy(
+    store: &Store,
+    settings: &StandbySettings,
+) -> Result<bool, BackupError> {
+    for listed in catalog::timelines(store, u64::try_from(settings.timeline).ok()).await? {
+        let has_policy = match listed.manifest.ok().and_then(|it| it.facts) {
+            Some(facts) => facts.has_policy,
+            None => {
+                let published = SourceFolder::new(store, listed.timeline).facts().await?;
+                published.is_some_and(|it| it.auth)
+            }
+        };
+        if has_policy {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn retrying<T, F>(attempt: impl Fn() -> F) -> Result<T, StandbyError>
+where
+    F: Future<Output = Result<T, StandbyError>>,
+{
     let (mut last, throttle) = (StandbyError::Timeout, LogThrottle::default());
     let attempts = async {
         loop {
-            match Box::pin(attempt(store, settings, layout)).await {
+            match Box::pin(attempt()).await {
                 Err(StandbyError::Store(error)) if is_transient(&error) => {
                     if throttle.should_log("waiting") {
                         phalanx_base::warn!(%error, "waiting for the backup in standby.from");
@@ -64,8 +105,8 @@ pub async fn register(
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     };
-    let registered = tokio::time::timeout(TIMEOUT, attempts).await;
-    registered.unwrap_or(Err(last))
+    let result = tokio::time::timeout(TIMEOUT, attempts).await;
+    result.unwrap_or(Err(last))
 }
 
 fn is_transient(error: &BackupError) -> bool {
@@ -79,19 +120,26 @@ fn is_transient(error: &BackupError) -> bool {
     )
 }
 
+async fn source_manifest(
+    store: &Store,
+    settings: &StandbySettings,
+) -> Result<Manifest, StandbyError> {
+    let listed = catalog::timelines(store, u64::try_from(settings.timeline).ok()).await?;
+    match <[Listed; 1]>::try_from(listed) {
+        Ok([only]) => Ok(only.manifest?),
+        Err(several) => {
+            let timelines = several.iter().map(|it| it.timeline).collect();
+            Err(StandbyError::Ambiguous(timelines))
+        }
+    }
+}
+
 async fn attempt(
     store: &Store,
     settings: &StandbySettings,
     layout: &Layout,
 ) -> Result<u64, StandbyError> {
-    let listed = catalog::timelines(store, u64::try_from(settings.timeline).ok()).await?;
-    let manifest = match <[Listed; 1]>::try_from(listed) {
-        Ok([only]) => only.manifest?,
-        Err(several) => {
-            let timelines = several.iter().map(|it| it.timeline).collect();
-            return Err(StandbyError::Ambiguous(timelines));
-        }
-    };
+    let manifest = source_manifest(store, settings).await?;
     if !layout.refines(&manifest.layout()) {
         return Err(StandbyError::Layout {
             shards: manifest.shards,
@@ -127,7 +175,6 @@ async fn attempt(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::Manifest;
     use crate::objects;
     use crate::standbys::Successor;
 

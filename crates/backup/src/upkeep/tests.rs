@@ -227,7 +227,14 @@ impl Feed for Log {
 async fn an_old_manifest_is_raised_before_the_first_compressed_segment() {
     let mut shard = Shard::new(3);
     let (folder, layout) = (shard.folder.clone(), Layout::new(1));
-    let resumed = Shipper::resume(folder, Arc::new(Log(5)), "c", &layout, 0);
+    let resumed = Shipper::resume(
+        folder,
+        Arc::new(Log(5)),
+        "c",
+        &layout,
+        0,
+        Default::default(),
+    );
     let mut shipper = Box::pin(resumed).await.unwrap();
 
     // While the manifest cannot be raised, no segment is written.

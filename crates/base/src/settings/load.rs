@@ -118,6 +118,18 @@ impl LoadedSettings {
         Ok(self)
     }
 
+    /// Fits `settings` to the memory limit again, now that they have inherited a count of several shards.
+    #[doc(hidden)]
+    pub fn fit_inherited_shards(&self, settings: &mut Settings) {
+        if settings.cluster.shards > self.settings.cluster.shards.max(1)
+            && let Some(limit) = cgroup::memory_limit()
+            && let Some(note) =
+                memory::fit(settings, limit, |key| self.origins.contains_key(key)).note
+        {
+            crate::info!("{note}");
+        }
+    }
+
     /// A log line listing any defaults lowered to fit the memory limit.
     #[doc(hidden)]
     pub fn memory_note(&self) -> Option<&str> {

@@ -40,7 +40,7 @@ impl Size<'_> {
 #[rustfmt::skip]
 fn sizes(settings: &mut Settings) -> [Size<'_>; 10] {
     let Settings { http, cluster, journal, actors, projections, .. } = settings;
-    let shards = usize::try_from(cluster.shards).unwrap_or(usize::MAX);
+    let shards = usize::try_from(cluster.shards.max(1)).unwrap_or(usize::MAX);
     let least_resident = actors.max_concurrent_activations.max(1000);
     let least_bodies = http.max_body_bytes.max(2 * MIB);
     [

@@ -69,7 +69,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("http.max_event_streams", 0, 1_000_000),
     ("http.after_write_window_s", 0, 86_400),
     ("backup.interval_s", 1, 86_400),
-    ("cluster.shards", 1, 4096),
+    ("cluster.shards", 0, 4096),
     ("cluster.replication_factor", 1, 9),
     ("cluster.leader_wait_ms", 0, 600_000),
     ("cluster.balance_interval_ms", 0, 3_600_000),

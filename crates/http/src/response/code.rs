@@ -424,8 +424,8 @@ codes! {
     NotReady "not-ready" SERVICE_UNAVAILABLE true NotApplied
         "The node is not ready"
         "The node is starting, or it refuses to serve this shard because a check failed, or the \
-         database with its read models cannot be reached, or a view has not caught up. /readyz?verbose and \
-         /v1/projections say why."
+         database with its read models cannot be reached, or a view has not caught up, or the node lacks its cluster's \
+         policy. /readyz?verbose and /v1/projections say why."
         "Retry as Retry-After says. If the error persists, check the node's log.";
     Standby "standby" SERVICE_UNAVAILABLE true NotApplied
         "The cluster is a standby"

@@ -3,6 +3,7 @@
 
 use http::header::HOST;
 use http::{HeaderName, HeaderValue, Method, Version, request};
+use phalanx_base::cluster_facts::LACKS_POLICY;
 
 use crate::api::admin::health::RESTART_PROBES;
 use crate::api::app::App;
@@ -11,7 +12,7 @@ use crate::request::connection_state::ConnectionState;
 use crate::request::framing::{MAX_FIELDS, MAX_TARGET_BYTES, Violation, is_authority};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::routes::Rules;
+use crate::routes::{Permission, Rules};
 
 /// Runs the checks that precede every handler.
 pub(super) async fn admit(
@@ -25,6 +26,7 @@ pub(super) async fn admit(
     }
     check_http2(app, parts)?;
     app.callers.browsers.check(rules.permission, parts)?;
+    check_policy(app, rules)?;
     access::admit(app, connection, rules, parts).await?;
     if parts.method == Method::OPTIONS {
         return timeline::check(app, &parts.headers);
@@ -37,6 +39,16 @@ pub(super) async fn admit(
         return Ok(());
     }
     app.callers.check(rules.permission, &parts.headers)
+}
+
+/// Refuses what would need a token, if this node lacks the policy that protects its data. That includes operating
+/// the cluster, by which a caller could get at the data too.
+fn check_policy(app: &App, rules: &Rules) -> Result<(), Box<Problem>> {
+    let is_protected = rules.permission.needs_token() && rules.permission != Permission::Metrics;
+    if app.timeline.facts().lacks_policy() && is_protected {
+        return Err(Box::new(Problem::new(Code::NotReady, LACKS_POLICY)));
+    }
+    Ok(())
 }
 
 pub(super) fn too_many_connections() -> Problem {

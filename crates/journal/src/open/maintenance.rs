@@ -10,19 +10,26 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
-use phalanx_base::util::files::{remove_if_present, replace_synced};
+use phalanx_base::util::files::{read_or_backup, remove_if_present, replace_synced};
 
-use super::directory::{DATABASE, FORMAT};
+use super::directory::{DATABASE, FORMAT, Format};
 use crate::Journal;
 use crate::disk::derived;
 use crate::format::disk::Table;
 use crate::format::mark;
+use crate::format::types::Identity;
 
 const FINGERPRINT: &str = "fingerprint";
 
 /// Whether a node has formatted this directory.
 pub fn is_data_dir(data_dir: &Path) -> bool {
     data_dir.join(FORMAT).exists()
+}
+
+/// A directory's identity, if its format file can be read. A node may be running on it.
+pub fn identify(data_dir: &Path) -> Option<Identity> {
+    let bytes = read_or_backup(&data_dir.join(FORMAT), Format::open).ok()?;
+    Some(Format::open(&bytes).ok()?.identity())
 }
 
 /// Fails if a running node holds this directory's lock. Call it before writing marker files, because a running

@@ -80,7 +80,8 @@ pub enum Refusal {
     /// The shard counts differ.
     #[error(
         "node {node} has {theirs} shards, and node {me} has {ours}; \
-         cluster.shards must be the same on every node"
+         cluster.shards must be the same on every node. Start a new node again with the cluster's count and an empty \
+         data directory"
     )]
     Shards {
         /// The other node.

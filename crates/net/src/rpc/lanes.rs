@@ -15,6 +15,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use phalanx_base::cluster_facts::Inheritance;
 use phalanx_base::util::Backoff;
 use tokio::net::TcpStream;
 use tonic::Streaming;
@@ -30,7 +31,7 @@ use crate::handshake::duplicate_nodes::{DuplicateFlag, PresenceGuard};
 use crate::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
 use crate::handshake::{
     AnnouncedSettings, DUPLICATE_NODE, FOUNDERS, FROM_OTHER_CLUSTER, Identity, PROBE_LANE,
-    UPGRADE_REMEDY, is_from_outdated_release,
+    UPGRADE_REMEDY, facts_in, is_from_outdated_release,
 };
 use crate::tls::{Proof, SecurityError};
 
@@ -341,13 +342,14 @@ impl LaneLink {
         let limit = Some(options.max_message_bytes);
         let body = EncodeBody::new_client(FrameEncoder, outgoing, None, limit).boxed_unsync();
         let welcomed = tokio::time::timeout(options.connect_timeout, async {
-            let mut frames = open_stream(&mut sender, identity, body, options).await?;
+            let (mut frames, told) = open_stream(&mut sender, identity, body, options).await?;
             if let Some(refusal) = unproven {
                 // The stream ends once the peer has read the refusal.
                 let _ended = frames.message().await;
                 return Err(LaneError::Refused(refusal.to_string()));
             }
             let presence = self.welcomed(identity, calls, &mut frames).await?;
+            identity.inherit(told);
             Ok((frames, presence))
         });
         let (mut frames, _presence) = match welcomed.await {
@@ -445,14 +447,14 @@ impl LaneLink {
     }
 }
 
-/// Opens the single HTTP/2 stream that carries all of a connection's frames.
+/// Opens the single HTTP/2 stream that carries all of a connection's frames. Also returns the peer's facts.
 async fn open_stream(
     sender: &mut http2::SendRequest<Body>,
     identity: &Identity,
     body: Body,
     options: &TransportOptions,
-) -> Result<Streaming<Frame>, LaneError> {
-    let request = Request::builder()
+) -> Result<(Streaming<Frame>, Option<Inheritance>), LaneError> {
+    let mut request = Request::builder()
         .method(Method::POST)
         .uri(format!("http://phalanx{PATH}"))
         .header(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE)
@@ -460,6 +462,7 @@ async fn open_stream(
         .header(FOUNDERS, identity.founders())
         .body(body)
         .map_err(|error| broken("failed to build the request")(&error))?;
+    identity.tell_facts(request.headers_mut());
     let response = sender
         .send_request(request)
         .await
@@ -471,13 +474,15 @@ async fn open_stream(
              cluster.listen address of a Phalanx node"
         )));
     }
-    Ok(Streaming::new_response(
+    let told = facts_in(response.headers());
+    let frames = Streaming::new_response(
         FrameDecoder,
         response.into_body(),
         status,
         None,
         Some(options.max_message_bytes),
-    ))
+    );
+    Ok((frames, told))
 }
 
 /// Tries the addresses in order, and connects to the first that answers. Each address gets an equal share of the

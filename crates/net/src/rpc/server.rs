@@ -32,6 +32,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::cluster_facts::Inheritance;
 use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -49,7 +50,7 @@ use crate::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
 use crate::handshake::unauthenticated::{
     ConnectionSlot, Eviction, LimitedBody, UnauthenticatedConnections,
 };
-use crate::handshake::{AnnouncedSettings, Caller, FOUNDERS, Identity, Refusal};
+use crate::handshake::{AnnouncedSettings, Caller, FOUNDERS, Identity, Refusal, facts_in};
 use crate::tls::{Proof, SecurityError, Socket, refused_from};
 
 type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, Status>;
@@ -252,11 +253,15 @@ impl Server {
         let founders = founders
             .and_then(|count| count.to_str().ok()?.parse().ok())
             .unwrap_or(0);
+        let (told, identity) = (facts_in(request.headers()), Arc::clone(&self.identity));
         let body = LimitedBody::new(request.into_body(), Arc::clone(&slot));
         let frames = Streaming::new_request(FrameDecoder, body, None, limit);
         let (out, mut queue) = mpsc::channel(self.options.calls_in_flight + 2);
         // `exchange` is not spawned. It runs in the connection's task whenever hyper polls the response body.
-        let mut exchange = Box::pin(self.exchange(frames, proof, founders, out, slot).fuse());
+        let mut exchange = Box::pin(
+            self.exchange(frames, proof, founders, told, out, slot)
+                .fuse(),
+        );
         let answers = futures_util::stream::poll_fn(move |context| {
             let _goes_on = exchange.as_mut().poll(context);
             queue.poll_recv(context).map(|frame| frame.map(Ok))
@@ -266,6 +271,7 @@ impl Server {
         response
             .headers_mut()
             .insert(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+        identity.tell_facts(response.headers_mut());
         response
     }
 
@@ -274,6 +280,7 @@ impl Server {
         mut frames: Streaming<Frame>,
         proof: Proof,
         founders: usize,
+        told: Option<Inheritance>,
         out: mpsc::Sender<Frame>,
         slot: Arc<ConnectionSlot>,
     ) {
@@ -309,6 +316,7 @@ impl Server {
             }
         };
         slot.welcome();
+        self.identity.inherit(told);
         let (from, lane) = (hello.from.node, hello.lane);
         self.identity.record_peer_settings(from, announced);
         let welcome = match phalanx_actors::format::codec::to_bytes(&welcome) {

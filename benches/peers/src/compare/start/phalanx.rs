@@ -48,13 +48,11 @@ pub(super) async fn start(
         variant.set_default("node.roles", "command,gateway", others);
     }
     let module = module_file(args, &variant, path)?;
-    if module.is_some() {
-        variant.set_default("modules.samples", "false", Vec::new());
-    }
-    if variant.features.typescript.is_some() {
-        // As in a new project.
-        variant.set_default("cluster.shards", "1", Vec::new());
-    }
+    let samples = module.is_none().to_string();
+    variant.set_default("modules.samples", &samples, Vec::new());
+    // TypeScript runs as in a new project.
+    let shards = variant.features.typescript.map_or("8", |_| "1");
+    variant.set_default("cluster.shards", shards, Vec::new());
     if variant.nodes == 1 {
         start_one(args, &variant, path, running)?;
     } else {

@@ -196,7 +196,7 @@ fn a_bad_value_names_its_line_and_what_fits() {
         ),
         (
             "[cluster]\nshards = 5000\n",
-            "node.toml:2: `cluster.shards` = 5000 must be from 1 to 4096",
+            "node.toml:2: `cluster.shards` = 5000 must be from 0 to 4096",
         ),
         (
             "[http]\nlisten = \"localhost\"\n",

@@ -337,12 +337,12 @@ fn tls_has_all_its_files_or_none_and_a_name_for_certificates() {
 #[test]
 fn settings_of_a_program_are_checked_by_the_same_rules() {
     let mut settings = Settings::default();
-    settings.cluster.shards = 0;
+    settings.cluster.shards = 5000;
 
     let error = settings.validate().unwrap_err();
 
     assert_eq!(
         error.to_string(),
-        "1 problem in the settings\n  program: `cluster.shards` = 0 must be from 1 to 4096"
+        "1 problem in the settings\n  program: `cluster.shards` = 5000 must be from 0 to 4096"
     );
 }

@@ -32,9 +32,10 @@ pub struct ClusterSettings {
     /// Default true. With false, such a node waits for `phalanx cluster join`. Its `peers` must then be members of the
     /// running cluster; it learns about the remaining members from them.
     pub bootstrap: bool,
-    /// Number of shards, each with its own leader and log. It is fixed at the first start.
+    /// Number of shards, each with its own leader and log. It is fixed at the first start. 0 means the count of the
+    /// data directory, or of the cluster or backup that a new node joins or copies, and 1 for a new cluster.
     ///
-    /// Default 8, range 1 to 4096. More shards spread the work over more cores and members; each costs
+    /// Default 0, range 0 to 4096. More shards spread the work over more cores and members; each costs
     /// memory, timers and heartbeats.
     pub shards: u32,
     /// Number of replicas per shard, at most the number of members. Use the same value on every member; if
@@ -110,7 +111,7 @@ impl Default for ClusterSettings {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 7080)),
             advertise: String::new(),
             bootstrap: true,
-            shards: 8,
+            shards: 0,
             replication_factor: 3,
             reads: ReadMode::ReadIndex,
             leader_wait_ms: 3_000,

@@ -14,10 +14,13 @@ pub struct ModuleSettings {
     /// Default `"auto"`.
     #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
     pub allow_deploy: Option<bool>,
-    /// Whether `NodeBuilder::samples` registers the sample types. If false, modules may use their names.
+    /// Whether the node has the sample types. If not, modules may use their names. `None` (written `"auto"`) is true
+    /// in a program that calls `NodeBuilder::samples`. The stock node then does as its cluster did, and a new cluster
+    /// has no samples.
     ///
-    /// Default true.
-    pub samples: bool,
+    /// Default `"auto"`.
+    #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
+    pub samples: Option<bool>,
     /// Number of JavaScript engines that run modules in parallel. 0 means one for each core, and at least 2.
     ///
     /// Default 0, range 0 to 128.
@@ -61,7 +64,7 @@ impl Default for ModuleSettings {
     fn default() -> Self {
         Self {
             allow_deploy: None,
-            samples: true,
+            samples: None,
             engines: 0,
             cpu_limit_ms: 250,
             heap_bytes: 128 << 20,

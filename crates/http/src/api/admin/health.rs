@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use axum::extract::State;
 use http::StatusCode;
 use http::Uri;
+use phalanx_base::cluster_facts::LACKS_POLICY;
 use phalanx_base::telemetry::metrics::measure_process;
 use phalanx_cluster::manager::ClusterManager;
 use phalanx_cluster::routing::Router;
@@ -131,6 +132,9 @@ fn checks(router: &Router, manager: &ClusterManager) -> Checks {
 /// The checks of `/readyz`. A load balancer must not choose a standby, a drill or a sealed cluster, however healthy.
 pub fn serving_checks(app: &App) -> Checks {
     let mut checks = readiness_checks(&app.router, &app.manager);
+    if app.timeline.facts().lacks_policy() {
+        checks.push(("policy".to_owned(), Err(LACKS_POLICY.to_owned())));
+    }
     if let Err(problem) = mode::require_serving(app) {
         let name = problem.code().describe().name;
         checks.push((name.to_owned(), Err(problem.detail().to_owned())));
