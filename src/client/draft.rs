@@ -55,6 +55,10 @@ impl Draft {
         Ok(())
     }
 
+    pub(super) fn has_key(&self) -> bool {
+        self.request.idempotency_key.is_some()
+    }
+
     pub(super) fn into_command(self) -> CommandRequest {
         self.request
     }

@@ -58,6 +58,15 @@ impl Error {
         }
     }
 
+    /// Makes this the error of a write. An earlier call, perhaps by another process, may have stored the write under
+    /// the same key, and a transient failure does not rule that out.
+    pub(super) fn of_write(mut self, has_key: bool) -> Self {
+        if has_key && self.is_retryable() {
+            *self.problem = self.problem.outcome_unknown();
+        }
+        self
+    }
+
     pub(super) fn is(&self, code: Code) -> bool {
         self.problem.code() == code
     }
@@ -132,10 +141,11 @@ pub enum SendError<A: Aggregate> {
     /// The precondition failed. Holds the aggregate's sequence number, or 0 if it does not exist.
     #[error("the precondition failed: the aggregate is at sequence number {0}")]
     Conflict(u64),
-    /// The command failed, and nothing was stored.
+    /// The command failed, and this call stored nothing.
     #[error(transparent)]
     NotApplied(Error),
-    /// The command may have been stored. Retry with the same idempotency key to find out.
+    /// The command may have been stored, by this call or an earlier one with its idempotency key. Retry with the same
+    /// key to find out.
     #[error(transparent)]
     Unknown(Error),
 }

@@ -52,7 +52,7 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
     }
 
     /// Sets the idempotency key, which makes a retry safe: repeating the command with the same key returns the
-    /// stored reply.
+    /// stored reply. With a key, a transient failure is [`SendError::Unknown`], since an earlier call may be stored.
     pub fn key(self, key: impl Into<IdempotencyKey>) -> Self {
         self.change(|draft| draft.set_key(key.into()))
     }
@@ -123,11 +123,12 @@ where
             wait,
             ..
         } = self;
+        let has_key = draft.as_ref().is_ok_and(|(_, draft)| draft.has_key());
         Box::pin(async move {
             match submit(client, draft, wait).await {
                 Ok((Answer::Accepted(accepted), settlement)) => Ok(Sent::new(accepted, settlement)),
-                Ok((refused, _)) => Err(decode_refusal::<A>(refused)),
-                Err(error) => Err(SendError::failed(error)),
+                Ok((refused, _)) => Err(decode_refusal::<A>(refused, has_key)),
+                Err(error) => Err(SendError::failed(error.of_write(has_key))),
             }
         })
     }
@@ -166,7 +167,7 @@ pub(super) fn positions_of(accepted: &Accepted, settlement: &Settlement) -> Posi
 
 /// Converts a refusal into a `SendError`. A rejection that does not decode as `A::Rejection`, for example one from a
 /// leader with newer code, becomes an untyped error that keeps the rejection's code.
-fn decode_refusal<A: Aggregate>(answer: Answer) -> SendError<A>
+fn decode_refusal<A: Aggregate>(answer: Answer, has_key: bool) -> SendError<A>
 where
     A::Rejection: DeserializeOwned,
 {
@@ -179,7 +180,7 @@ where
         } => Some(SendError::Conflict(*current_sequence_number)),
         _ => None,
     };
-    typed.unwrap_or_else(|| SendError::failed(Error::new(refusal(answer))))
+    typed.unwrap_or_else(|| SendError::failed(Error::new(refusal(answer)).of_write(has_key)))
 }
 
 /// Returns the JSON that a rejection would have as a struct, tuple or unit variant, so that each form can be tried.

@@ -87,6 +87,7 @@ where
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { client, draft, .. } = self;
+        let has_key = draft.as_ref().is_ok_and(Draft::has_key);
         Box::pin(async move {
             match submit(client, draft).await {
                 Ok(TransactionAnswer::Accepted {
@@ -98,8 +99,8 @@ where
                     replayed,
                     results,
                 }),
-                Ok(refused) => Err(decode_refusal::<T>(refused)),
-                Err(error) => Err(TransactError::failed(error)),
+                Ok(refused) => Err(decode_refusal::<T>(refused, has_key)),
+                Err(error) => Err(TransactError::failed(error.of_write(has_key))),
             }
         })
     }
@@ -112,7 +113,7 @@ async fn submit(client: &Client, draft: Result<Draft, Error>) -> Result<Transact
 
 /// Converts a refusal into a `TransactError`. If the transaction's own rejection does not decode as `T::Rejection`,
 /// for example because the leader has newer code, it becomes an untyped error that keeps the rejection's code.
-fn decode_refusal<T: Transaction>(answer: TransactionAnswer) -> TransactError<T>
+fn decode_refusal<T: Transaction>(answer: TransactionAnswer, has_key: bool) -> TransactError<T>
 where
     T::Rejection: DeserializeOwned,
 {
@@ -123,7 +124,7 @@ where
         } => Some((item.clone(), rejection_forms(code, fields))),
         _ => None,
     };
-    let error = Error::new(transaction_refusal(answer));
+    let error = Error::new(transaction_refusal(answer)).of_write(has_key);
     match rejected {
         Some((Some((index, stream)), forms)) => TransactError::Participant(ParticipantRejection {
             index,
@@ -201,7 +202,7 @@ pub enum TransactError<T: Transaction> {
     /// A participant rejected one of its commands.
     #[error(transparent)]
     Participant(ParticipantRejection),
-    /// The transaction failed, and nothing was stored.
+    /// The transaction failed, and this call stored nothing.
     #[error(transparent)]
     NotApplied(Error),
     /// The outcome is unknown: either all of the transaction was stored, or none of it. Retry with the same

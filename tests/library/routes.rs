@@ -7,7 +7,7 @@ mod cost;
 mod failures;
 mod serving;
 mod starting;
-mod tasks;
+pub(crate) mod tasks;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use harness::wait;
 use phalanx::axum::Router;
 use phalanx::axum::extract::State;
 use phalanx::axum::routing::post;
-use phalanx::client::{Error, TransactError};
+use phalanx::client::{Error, SendError, TransactError};
 use phalanx::domain::Account;
 use phalanx::prelude::*;
 use serde_json::json;
@@ -15,6 +15,7 @@ use serde_json::json;
 use super::SOON;
 use super::cart::{self, Cart, CartRow, Carts, Command, Event, Rejection};
 use crate::members::Members;
+use crate::routes::tasks::{post_until_ok, register_standby};
 
 /// Opens both carts, and adds the same amount to each.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -321,4 +322,35 @@ fn a_handlers_error_does_not_deny_a_transaction_that_it_dropped() {
     let refused = node.request("POST", "/shop/abandon").send().json();
     assert_eq!(refused["status"], 422, "{refused}");
     assert_eq!(refused["outcome"], "unknown");
+}
+
+#[test]
+fn with_a_key_a_transient_failure_is_an_unknown_outcome() {
+    let backup = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", backup.path().display());
+    let node = TestNode::start_with(program(), |settings| {
+        settings.backup.url.clone_from(&url);
+        settings.backup.interval_s = 1;
+    });
+    let client = node.client();
+    let send = || client.send::<Cart>("c-1", super::open("Ada"));
+    let transact = || client.transact(pair("p!a", "p!b", 1));
+    node.block_on(async {
+        send().key("k").await.unwrap();
+        transact().key("k").await.unwrap();
+    });
+    let standby = register_standby(&node, url);
+    post_until_ok(&node, "/v1/cluster/seal", &json!({"standby": standby}));
+
+    node.block_on(async {
+        let (keyed, plain) = (send().key("k").await, send().await);
+        assert!(matches!(keyed, Err(SendError::Unknown(_))), "{keyed:?}");
+        assert!(matches!(plain, Err(SendError::NotApplied(_))), "{plain:?}");
+        let (keyed, plain) = (transact().key("k").await, transact().await);
+        assert!(matches!(keyed, Err(TransactError::Unknown(_))), "{keyed:?}");
+        assert!(
+            matches!(plain, Err(TransactError::NotApplied(_))),
+            "{plain:?}"
+        );
+    });
 }

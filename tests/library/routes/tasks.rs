@@ -122,7 +122,7 @@ fn a_seal_stops_the_running_tasks_and_an_unseal_starts_them_again() {
 }
 
 /// Returns the new standby's timeline.
-fn register_standby(node: &TestNode, backup_url: String) -> u64 {
+pub(crate) fn register_standby(node: &TestNode, backup_url: String) -> u64 {
     let (mut settings, layout) = (StandbySettings::default(), Layout::new(1));
     settings.from = backup_url;
     node.block_on(Box::pin(async {
@@ -133,7 +133,7 @@ fn register_standby(node: &TestNode, backup_url: String) -> u64 {
 }
 
 #[track_caller]
-fn post_until_ok(node: &TestNode, path: &str, body: &Value) {
+pub(crate) fn post_until_ok(node: &TestNode, path: &str, body: &Value) {
     let deadline = Instant::now() + SOON;
     loop {
         let response = node.request("POST", path).json(body).send();
