@@ -37,6 +37,8 @@ fn follow(start: &str, port: u16) -> String {
     for name in ["node", "node-1", "node-2", "node-3"] {
         let file = format!("config/{name}.toml");
         let settings = fs::read_to_string(repository().join(&file)).unwrap();
+        // Spell out the default addresses, so that they are moved too.
+        let settings = settings.replace("\n#listen = ", "\nlisten = ");
         fs::write(root.join(file), moved(&settings)).unwrap();
     }
     fs::write(root.join("counter.js"), block("// counter.js")).unwrap();
