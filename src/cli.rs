@@ -47,6 +47,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use phalanx_base::settings::Settings;
+use phalanx_base::util::privacy;
 use phalanx_engine::Host;
 
 use self::client::ClientOptions;
@@ -160,6 +161,12 @@ where
         Err(answer) => return output::answer(&answer),
     };
     cli.client.install();
+    if matches!(
+        cli.command,
+        Command::Serve(_) | Command::Restore(_) | Command::Import(_) | Command::Recover(_)
+    ) {
+        privacy::tighten_umask();
+    }
     let node = || {
         let mut node = node();
         node.engines.host = this_program_as_engine();
@@ -237,7 +244,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("node.toml");
         // The log outlives this test, and the runner does not capture it.
-        let text = "node.id = 7\nmodules.engines = 3\nlog.level = 'error'\n";
+        let text =
+            "node.id = 7\nnode.data_dir = 'unused'\nmodules.engines = 3\nlog.level = 'error'\n";
         std::fs::write(&file, text).unwrap();
         let mut seen = None;
 

@@ -14,6 +14,7 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use phalanx_auth::is_valid_principal;
 use phalanx_auth::policy::{self, Policy, PolicyError};
+use phalanx_base::util::privacy;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use toml_edit::{Array, InlineTable, Value};
 
@@ -100,6 +101,7 @@ impl Arguments {
                 Err(error) => return output::failed(&error),
             },
         };
+        privacy::close_redirected_output();
         let code = output::result(format!("{token}\n").as_bytes());
         // Ignore a closed standard error: the token is already issued.
         io::stderr().write_all(note.as_bytes()).ok();

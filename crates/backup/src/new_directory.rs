@@ -24,6 +24,7 @@ use phalanx_base::timeline::{self, TimelineName};
 use phalanx_base::util::files::is_ignored_entry;
 use phalanx_base::util::mounts;
 use phalanx_base::util::ownership::Owner;
+use phalanx_base::util::privacy;
 use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_journal::{
     Done, FatalHook, Identity, Journal, JournalOptions, OpenError, Storage, StorageFailure,
@@ -296,6 +297,7 @@ impl Staging {
         if rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
             return Err(DirectoryError::InUse { path });
         }
+        privacy::close_data_dir(data_dir);
         let staging = Self {
             data_dir: path,
             existed,

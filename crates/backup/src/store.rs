@@ -143,7 +143,14 @@ impl Store {
     async fn objects(&self) -> Result<&dyn ObjectStore, BackupError> {
         if let Some(directory) = self.directory.clone() {
             // A hung mount must not block a runtime thread.
-            blocking::run(move || directory.check()).await?;
+            let is_node = self.retries.is_none();
+            blocking::run(move || {
+                if is_node {
+                    directory.close_timelines();
+                }
+                directory.check()
+            })
+            .await?;
         }
         Ok(&*self.objects)
     }

@@ -13,6 +13,7 @@ pub mod interfaces;
 pub mod log_throttle;
 pub mod mounts;
 pub mod ownership;
+pub mod privacy;
 pub mod rate_limit;
 pub mod secret;
 pub mod verifier;

@@ -17,7 +17,7 @@ use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::runtime::shapes::Shapes;
 use phalanx_backup::{BackupError, Cut, LeftOut, Store};
 use phalanx_base::settings::PublicUrl;
-use phalanx_base::util::Backoff;
+use phalanx_base::util::{Backoff, privacy};
 use phalanx_http::{ExportError, Exporter, Omitted, OmittedCounter};
 use phalanx_journal::{Journal, LogPayload, OpenError};
 use phalanx_modules::LoadError;
@@ -369,6 +369,7 @@ struct Output {
 
 impl Output {
     fn new() -> Self {
+        privacy::close_redirected_output();
         let is_redirected = !io::stdout().is_terminal();
         Self {
             progress: is_redirected.then(|| ProgressLine::new(WithoutTerminal::Nothing)),

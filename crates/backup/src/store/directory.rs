@@ -6,9 +6,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use phalanx_base::util::mounts;
+use phalanx_base::util::{mounts, privacy};
 
 use crate::error::BackupError;
+use crate::objects::TIMELINE_PREFIX;
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -52,6 +53,20 @@ impl Directory {
             Err(_) => {}
         }
         Ok(())
+    }
+
+    /// Closes the timelines' folders to other users, if this user can. A folder is created with its manifest, and so is
+    /// closed before it gets events. The directory itself may hold other things, and stays as it is. Blocking.
+    pub(super) fn close_timelines(&self) {
+        for entry in self.path.read_dir().into_iter().flatten().flatten() {
+            if entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with(TIMELINE_PREFIX)
+            {
+                privacy::close(&entry.path()).ok();
+            }
+        }
     }
 
     /// Removes the `NAME#NUMBER` temporary files of `object_store`. Blocking.

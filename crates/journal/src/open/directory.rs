@@ -23,6 +23,7 @@ use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::format::version;
 use phalanx_actors::layout::{self, Boundaries, Layout};
 use phalanx_base::util::files::{is_ignored_entry, read_or_backup, replace_with_backup, restore};
+use phalanx_base::util::privacy;
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -210,6 +211,8 @@ impl Directory {
             }
             Err(error) => return Err(io(&path.join(FORMAT), error)),
         };
+        // Only now is it certain that the directory is this node's, and not one that was named by mistake.
+        privacy::close_data_dir(path);
         let file = path.join(mark::FILE_NAME);
         let bytes = match fs::read(&file) {
             Ok(bytes) => bytes,
