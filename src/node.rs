@@ -9,6 +9,7 @@ mod care;
 #[doc(hidden)]
 pub mod core;
 mod error;
+pub(crate) mod exposure;
 mod format_gate;
 mod groups;
 mod hidden_types;

@@ -1,6 +1,7 @@
 //! `phalanx check-config FILE`: prints the effective settings and their origins.
 //!
-//! It reads the certificates and the policy, but does not open the data directory, listen or connect.
+//! It makes the checks of `serve`, and reads the data directory's identity without locking or changing it. It neither
+//! listens nor connects.
 //!
 //! Invariant: the plain output is valid TOML that yields the same settings, so it can be saved, compared and
 //! used as a configuration file. The exception is `[app]`: its keys are printed as comments, without their values.
@@ -11,15 +12,16 @@ use std::process::ExitCode;
 
 use clap::Args;
 use phalanx_auth::Authenticator;
-use phalanx_base::settings::{LoadedSettings, LoopbackMember, Origin, Settings, SettingsError};
+use phalanx_base::settings::{LoadedSettings, LoopbackMember, Origin};
 use phalanx_base::telemetry::variables::OtelVariables;
 use phalanx_http::Inboxes;
 use phalanx_net::tls::{Tls, TlsFiles};
 use phalanx_projection::StoreAddress;
 use serde_json::{Value, json};
 
-use super::{output, settings};
-use crate::node::{NodeBuilder, inheritance};
+use super::output;
+use super::settings::{self, problem};
+use crate::node::{NodeBuilder, NodeError, inheritance};
 
 /// The maximum column for the comments that show where each setting came from. Without it, one long value would widen
 /// every line.
@@ -74,14 +76,15 @@ pub(super) fn warnings(loaded: &LoadedSettings) -> Vec<String> {
     warnings
 }
 
-/// Loads the settings as `serve` does, and also checks that peers would accept them.
-fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, SettingsError> {
-    let loaded = settings::load(file)?;
-    let node = node.with_samples(loaded.settings.modules.samples != Some(false));
+/// Makes the checks of `serve`, and also checks that peers would accept the settings.
+fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, NodeError> {
+    let loaded = settings::load_for_serving(file)?;
+    let settings = &loaded.settings;
     for warning in warnings(&loaded) {
         settings::warn(&warning);
     }
-    if let Ok(Some(authenticator)) = Authenticator::load(&loaded.settings.auth) {
+    let node = node.checked(settings, settings.modules.samples != Some(false))?;
+    if let Ok(Some(authenticator)) = Authenticator::load(&settings.auth) {
         let warnings = authenticator.warnings(&node.catalog());
         for warning in &warnings {
             settings::warn(warning);
@@ -92,27 +95,18 @@ fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, Settin
             writeln!(io::stderr().lock(), "phalanx: {note}").ok();
         }
     }
-    let of_calls = node.check_calls(&loaded.settings).err();
-    loaded.refuse_for(of_calls.map(|error| ("calls", error.to_string())))?;
-    let exposed = node.application.check_exposure(&loaded.settings).err();
-    loaded.refuse_for(exposed.map(|error| ("http.listen", error.to_string())))?;
-    let of_inboxes = Inboxes::new(node.types.inboxes(), &loaded.settings.inboxes).err();
-    loaded.refuse_for(of_inboxes.map(|error| (error.key(), error.to_string())))?;
-    let Settings {
-        node,
-        cluster,
-        transport,
-        ..
-    } = &loaded.settings;
-    let refused = TlsFiles::of(&transport.tls)
-        .and_then(|files| Tls::check(node.id, &cluster.name, &files).err());
-    let mut refused = Vec::from_iter(refused.map(|error| (error.key(), error.to_string())));
-    match LoopbackMember::find(cluster) {
-        Some(found) if found.is_certain => refused.push((found.key, found.message)),
+    let of_inboxes = Inboxes::new(node.types.inboxes(), &settings.inboxes).err();
+    let mut refused = Vec::from_iter(of_inboxes.map(|it| problem(it.key(), &it)));
+    let of_tls = TlsFiles::of(&settings.transport.tls)
+        .and_then(|files| Tls::check(settings.node.id, &settings.cluster.name, &files).err());
+    refused.extend(of_tls.map(|it| problem(it.key(), &it)));
+    match LoopbackMember::find(&settings.cluster) {
+        Some(found) if found.is_certain => refused.push(problem(found.key, &found.message)),
         Some(found) => settings::warn(&found.message),
         None => {}
     }
-    refused.extend(inheritance::conflicts(&loaded.settings));
+    let conflicts = inheritance::conflicts(settings).into_iter();
+    refused.extend(conflicts.map(|(key, message)| problem(key, &message)));
     loaded.refuse_for(refused)?;
     Ok(loaded)
 }

@@ -31,7 +31,7 @@ impl Arguments {
             Ok(armed) => armed,
             Err(error) => return output::unusable(&error),
         };
-        let loaded = match settings::load(self.config.as_deref()) {
+        let loaded = match settings::load_for_serving(self.config.as_deref()) {
             Ok(loaded) => loaded,
             Err(error) => return output::unusable(&error),
         };

@@ -81,32 +81,12 @@ async fn warn_after_deployments(
     }
 }
 
-fn warn_if_insecure(settings: &Settings) {
-    let Settings {
-        http,
-        auth,
-        cluster,
-        transport,
-        ..
-    } = settings;
-    let is_exposed = !http.listen.ip().to_canonical().is_loopback();
+fn warn_if_insecure(Settings { http, auth, .. }: &Settings) {
     if !auth.is_on() {
-        if is_exposed {
-            tracing::warn!(
-                address = %http.listen,
-                "listening beyond loopback without authentication: any client that reaches this port may read, write \
-                 and operate everything; set auth.policy_file"
-            );
-        }
         return;
     }
-    if is_exposed && !http.tls.is_on() {
+    if !http.listen.ip().to_canonical().is_loopback() && !http.tls.is_on() {
         tracing::warn!("tokens cross the network in plain text; set [http.tls]");
-    }
-    if !cluster.listen.ip().to_canonical().is_loopback() && !transport.tls.is_on() {
-        tracing::warn!(
-            "any process that reaches cluster.listen bypasses [auth]; set [transport.tls]"
-        );
     }
     if !http.principal_header.is_empty() {
         tracing::warn!("http.principal_header is ignored, because tokens identify the caller");

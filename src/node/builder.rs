@@ -39,6 +39,7 @@ use phalanx_domain::{
 };
 use phalanx_modules::EngineOptions;
 
+use super::exposure::Exposure;
 use super::process::reload::SettingsFile;
 use super::{NodeError, hidden_types, inheritance};
 
@@ -140,7 +141,7 @@ impl NodeBuilder {
     }
 
     /// Checks that call handlers registered successfully, and that each `[calls.NAME]` section has a handler.
-    pub(crate) fn check_calls(&self, settings: &Settings) -> Result<(), CallSetupError> {
+    fn check_calls(&self, settings: &Settings) -> Result<(), CallSetupError> {
         match &self.refused_call {
             Some(error) => Err(error.clone()),
             None => calls::check_settings(&self.types, settings),
@@ -304,8 +305,12 @@ impl NodeBuilder {
         Catalog::new(&self.types, &self.projections, routes)
     }
 
-    /// Adds the samples and validates all registrations.
-    fn checked(mut self, settings: &Settings, has_samples: bool) -> Result<Self, NodeError> {
+    /// Adds the samples, and checks the program against the settings, for a start and for `check-config`.
+    pub(crate) fn checked(
+        mut self,
+        settings: &Settings,
+        has_samples: bool,
+    ) -> Result<Self, NodeError> {
         self = self.with_samples(has_samples);
         self.check_calls(settings)?;
         if let Some(error) = self.refused {
@@ -326,6 +331,10 @@ impl NodeBuilder {
             return Err(error.into());
         }
         self.application.check()?;
+        self.application.configure_calls(&settings.app)?;
+        if let Some(exposure) = Exposure::find(settings).next() {
+            return Err(exposure.into());
+        }
         if self.validates_commands {
             self.types.validate_commands()?;
         }

@@ -24,6 +24,7 @@ use phalanx_outbox::endpoints::EndpointError;
 use phalanx_projection::StartError;
 
 use super::builder::application::ApplicationError;
+use super::exposure::Exposure;
 use super::members::other_clusters::OtherCluster;
 use super::shapes::ShapeFailure;
 
@@ -34,6 +35,9 @@ pub enum NodeError {
     /// The settings break a rule.
     #[error(transparent)]
     Settings(#[from] SettingsError),
+    /// A port would be open to the network without protection.
+    #[error(transparent)]
+    Exposure(#[from] Exposure),
     /// An aggregate type cannot be served.
     #[error(transparent)]
     Registration(#[from] RegistrationError),

@@ -13,11 +13,11 @@ use phalanx_backup::switch::{self, StandbyError};
 use phalanx_base::cluster_facts::{ClusterFacts, Inheritance, LACKS_POLICY};
 use phalanx_base::settings::Settings;
 use phalanx_base::util::log_throttle::LogThrottle;
-use phalanx_journal::Journal;
+use phalanx_journal::{Journal, OpenError};
 use phalanx_modules::offline::Stored;
 use phalanx_net::rpc::inquiry;
 
-use super::builder::SAMPLE_TYPES;
+use super::builder::{SAMPLE_TYPES, journal_options};
 use super::{NodeError, members, shapes};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -122,17 +122,21 @@ async fn of_peers(settings: &Settings) -> Result<Option<Inheritance>, NodeError>
 
 /// The settings that the node's directory would not accept, as keys and messages. The node may be running.
 pub(crate) fn conflicts(settings: &Settings) -> Vec<(&'static str, String)> {
-    let (data_dir, configured) = (&settings.node.data_dir, settings.cluster.shards);
-    let mut found = Vec::new();
-    if let Some(identity) = phalanx_journal::identify(data_dir)
-        && ![0, identity.shards].contains(&configured)
-    {
-        let (data_dir, stored) = (data_dir.display(), identity.shards);
-        let message = format!(
-            "`cluster.shards` is {configured}, but {data_dir} was formatted with {stored}; remove the key, or set \
-             cluster.shards = {stored}"
-        );
-        found.push(("cluster.shards", message));
+    let (data_dir, mut found) = (&settings.node.data_dir, Vec::new());
+    if let Some(stored) = phalanx_journal::identify(data_dir) {
+        let mut identity = journal_options(settings).identity;
+        if identity.shards == 0 {
+            identity.shards = stored.shards;
+        }
+        match phalanx_journal::check_identity(data_dir, &identity, &settings.cluster.boundaries) {
+            Ok(()) => {}
+            Err(
+                ref error @ OpenError::Mismatch {
+                    key, ref stored, ..
+                },
+            ) => found.push((key, format!("{error}. This one needs {key} = {stored}"))),
+            Err(error) => found.push(("node.data_dir", error.to_string())),
+        }
     }
     let recorded = ClusterFacts::read(data_dir).ok().flatten();
     if recorded.is_some_and(|it| it.has_policy) && !settings.auth.is_on() && !settings.auth.open {

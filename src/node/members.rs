@@ -69,6 +69,15 @@ pub(crate) fn is_alone(settings: &Settings, member_cache: &MembershipCache) -> b
     cluster.bootstrap && cluster.peers.is_empty() && member_cache.members().len() <= 1
 }
 
+/// The opposite of [`is_alone`], read from the data directory without opening it.
+pub(crate) fn will_listen(settings: &Settings) -> bool {
+    let (cluster, cached) = (
+        &settings.cluster,
+        MembershipCache::cached_in(&settings.node.data_dir),
+    );
+    !cluster.bootstrap || !cluster.peers.is_empty() || cached.is_some_and(|it| it.nodes.len() > 1)
+}
+
 /// The timeline of the data directory.
 pub(crate) fn timeline(settings: &Settings, journal: &Journal) -> Result<Timeline, NodeError> {
     let data_dir = &settings.node.data_dir;

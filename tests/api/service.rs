@@ -2,6 +2,9 @@
 
 mod late;
 mod memory;
+mod paths;
+mod privacy;
+mod refusals;
 mod released;
 mod reload;
 mod systemd;
@@ -50,7 +53,10 @@ fn check_config(settings: &str, arguments: &[&str]) -> Ran {
 fn check_config_names_a_member_that_distant_peers_cannot_reach() {
     let check = |own: &str, peer: &str| {
         let peers = format!("peers = [{{ id = 2, address = \"{peer}\" }}]");
-        check_config(&format!("[cluster]\n{own}\n{peers}\n"), &[])
+        check_config(
+            &format!("transport.plaintext = true\n[cluster]\n{own}\n{peers}\n"),
+            &[],
+        )
     };
     // Pick a documentation address that is not local (a VM may use one). Nothing is sent to it.
     let mut candidates = ["198.51.100.2:7080", "203.0.113.2:7080"].into_iter();

@@ -126,12 +126,10 @@ fn the_cluster_of_the_manual_has_no_findings_until_a_member_departs_from_it() {
     );
     cluster.setups[2] = (cluster.setups[2].clone().with_config(&issuer))
         .set("NODE__ZONE", "a")
-        .set("HTTP__ALLOWED_HOSTS", "[]")
         .variable("PHALANX_LOG__LEVEL", "info");
     cluster.start(3);
     let codes = [
         "auth-differs",
-        "no-allowed-hosts",
         "patterns-overlap",
         "policy-differs",
         "policy-warning",
@@ -165,7 +163,6 @@ fn a_member_without_a_quorum_says_what_it_could_not_check() {
         run,
         &[
             "member-down",
-            "no-allowed-hosts",
             "no-auth",
             "no-backup",
             "quorum-lost",
@@ -197,12 +194,7 @@ fn stores_that_are_away_are_findings_without_their_passwords() {
         .set("BACKUP__URL", backup.display())
         .set("BACKUP__INTERVAL_S", 1)
         .start();
-    let run = || {
-        Ran::asking(
-            node.address,
-            &["doctor", "--json", "--ignore=no-auth,no-allowed-hosts"],
-        )
-    };
+    let run = || Ran::asking(node.address, &["doctor", "--json", "--ignore=no-auth"]);
     wait::until("only the views are unchecked", SOON, || {
         let found = json!(wait_findings(run, &["unchecked"])).to_string();
         assert!(!found.contains("hunter2"), "{found}");
@@ -225,10 +217,7 @@ fn more_members_than_shards_are_a_finding() {
             .set("CLUSTER__REPLICATION_FACTOR", 1)
     });
     let run = || Ran::asking(cluster.address(3), &["doctor", "--json"]);
-    let found = wait_findings(
-        run,
-        &["no-allowed-hosts", "no-auth", "no-backup", "too-few-shards"],
-    );
+    let found = wait_findings(run, &["no-auth", "no-backup", "too-few-shards"]);
     assert_eq!(found[0]["nodes"], json!([1, 2, 3]));
 }
 
@@ -239,7 +228,7 @@ fn a_leader_zone_of_no_member_is_a_finding() {
         .set("NODE__ZONE", "a")
         .set("CLUSTER__LEADER_ZONES", r#"["a","typo"]"#)
         .start();
-    let ignored = "--ignore=no-auth,no-allowed-hosts,no-backup";
+    let ignored = "--ignore=no-auth,no-backup";
     let run = || Ran::asking(node.address, &["doctor", "--json", ignored]);
     let found = wait_findings(run, &["leader-zone-unknown"]);
     assert_eq!(found.len(), 1);

@@ -42,9 +42,9 @@ impl Slow {
         let came = Instant::now();
         let mut socket = TcpStream::connect(address).expect("a slow client is let in");
         let target = command_target("account", "slow", "OpenAccount");
-        let half_header = format!("POST {target} HTTP/1.1\r\nHost: x\r\nContent-Le");
+        let half_header = format!("POST {target} HTTP/1.1\r\nHost: localhost\r\nContent-Le");
         let slow_body = format!(
-            "POST {target} HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n\
+            "POST {target} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
              Content-Length: 100\r\n\r\n{{\"owner\":"
         );
         let bytes = match n % 3 {

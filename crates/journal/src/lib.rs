@@ -65,8 +65,8 @@ pub use self::format::disk::{ReclaimStep, Swept};
 pub use self::format::effect_rows::{EffectCounts, EffectRange, queue_key, queued_at_us};
 pub use self::format::erasure_rows::{ErasedStream, LastPurge};
 pub use self::open::maintenance::{
-    check_unused, forget_fingerprint, has_damaged_derived_table, identify, is_data_dir,
-    mark_as_copy, request_index_rebuild, wants_index_rebuild,
+    check_identity, check_unused, forget_fingerprint, has_damaged_derived_table, identify,
+    is_data_dir, mark_as_copy, request_index_rebuild, wants_index_rebuild,
 };
 pub use self::read::damage::{count_damage, peeking};
 pub use self::read::scrub::DerivedCursor;

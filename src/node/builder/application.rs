@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
-use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use phalanx_actors::effects::{Attempt, Call, CallError};
 use phalanx_auth::route_prefix;
-use phalanx_base::settings::{AppSettings, AppSettingsError, Settings};
+use phalanx_base::settings::{AppSettings, AppSettingsError};
 use phalanx_base::timeline::Timeline;
 use phalanx_http::{App, Mounts, OwnRoutes};
 use serde::de::DeserializeOwned;
@@ -70,8 +69,7 @@ impl NodeBuilder {
     /// Like [`Self::routes`], but requests need no token. The node leaves authentication and the `Authorization`
     /// header to the application.
     ///
-    /// A node with public routes refuses to start unless it has `[auth]` or listens on loopback. Otherwise anyone
-    /// who can reach these routes could also use `/v1`.
+    /// They share their port with `/v1`, so a node that the public reaches needs `[auth]`.
     #[must_use]
     pub fn public_routes<R: IntoRoutes>(
         self,
@@ -164,11 +162,6 @@ pub enum ApplicationError {
     RepeatedPrefix(String),
     #[error("there are two tasks named {0:?}")]
     RepeatedTask(&'static str),
-    #[error(
-        "the public routes under {prefix} share http.listen = {address} with /v1, where anybody could read \
-         and change everything; set auth.policy_file, or listen on loopback"
-    )]
-    Exposed { prefix: String, address: SocketAddr },
     #[error("failed to build the routes under {prefix}: {source}")]
     Factory { prefix: String, source: AnyError },
     #[error("failed to read the settings of the call `{name}`: {source}")]
@@ -255,20 +248,6 @@ impl Application {
     /// Loads the settings for each [`NodeBuilder::call_with`] handler. This must run before any call is attempted.
     pub(super) fn configure_calls(&self, app: &AppSettings) -> Result<(), ApplicationError> {
         self.calls.iter().try_for_each(|configure| configure(app))
-    }
-
-    /// Refuses public routes if the node listens on a non-loopback address without `[auth]`, because anyone who can
-    /// reach them could also use `/v1`.
-    pub(crate) fn check_exposure(&self, settings: &Settings) -> Result<(), ApplicationError> {
-        let address = settings.http.listen;
-        let is_open = !settings.auth.is_on() && !address.ip().to_canonical().is_loopback();
-        match self.routes.iter().find(|it| it.is_public && is_open) {
-            Some(public) => Err(ApplicationError::Exposed {
-                prefix: public.prefix.clone(),
-                address,
-            }),
-            None => Ok(()),
-        }
     }
 
     /// Builds the routers, and then starts the tasks.

@@ -82,8 +82,6 @@ impl NodeBuilder {
             deployer,
             ..
         } = self.checked(&settings, facts.has_samples)?;
-        application.check_exposure(&settings)?;
-        application.configure_calls(&settings.app)?;
         let mut sinks = Sinks::new(&settings.sinks)?;
         let sources = SourceReaders::new(&settings.sources)?;
         let endpoints = phalanx_outbox::endpoints::open(&settings.endpoints)?;
@@ -490,7 +488,7 @@ impl<'a> Launch<'a> {
         app.queries = Some(core.queries.clone());
         app.feed = streams.then_some(feed);
         app.roles = settings.node.roles.iter().copied().collect();
-        app.callers = Callers::from(&settings.http);
+        app.callers = Callers::from(settings);
         // Parsing cannot fail: the URL was validated when the settings were loaded.
         app.public_url = PublicUrl::parse(&settings.http.public_url).unwrap_or_default();
         app.max_wait = Duration::from_millis(settings.projections.max_wait_ms);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use phalanx_base::settings::Settings;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_base::util::{interfaces, mounts};
-use phalanx_cluster::membership::cache::MembershipCache;
 
 use super::notify::Notifier;
+use crate::node::members;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -49,14 +49,9 @@ fn missing_volume(settings: &Settings) -> Option<String> {
 
 fn missing_address(settings: &Settings) -> Option<String> {
     let cluster = &settings.cluster;
-    // A cluster of one opens no cluster port.
-    let has_peers = || {
-        let members = MembershipCache::cached_in(&settings.node.data_dir);
-        !cluster.peers.is_empty() || members.is_some_and(|members| members.nodes.len() > 1)
-    };
     let (key, address) = if interfaces::is_missing(settings.http.listen) {
         ("http.listen", settings.http.listen)
-    } else if interfaces::is_missing(cluster.listen) && has_peers() {
+    } else if interfaces::is_missing(cluster.listen) && members::will_listen(settings) {
         ("cluster.listen", cluster.listen)
     } else {
         return None;

@@ -176,5 +176,4 @@ fn without_a_policy_nobody_is_asked_and_nothing_is_audited() {
     assert_eq!(trail["entries"], serde_json::json!([]));
     let document = fixture.send(&Request::get("/openapi.json")).json();
     assert!(document["security"].is_null());
-    assert!(!fixture.node.log().contains("without authentication"));
 }

@@ -212,7 +212,7 @@ fn a_restored_cluster_purges_its_own_timeline_and_names_the_other() {
     point(&mut http, "restored");
     purge(&mut http);
     wait_for_only(&mut http, &["timeline-0"]);
-    let ignored = "--ignore=no-auth,no-allowed-hosts";
+    let ignored = "--ignore=no-auth";
     let doctor = || Ran::asking(node.address, &["doctor", "--json", ignored]);
     wait_findings(doctor, &["purge-waits-for-timeline"]);
     fs::remove_dir_all(site.store.join("timeline-0")).unwrap();
@@ -262,7 +262,7 @@ fn a_drill_leaves_the_backup_alone_across_restarts() {
     for _ in 0..2 {
         let mut node = drill.start();
         let doctor = || Ran::asking(node.address, &["doctor", "--json"]);
-        wait_findings(doctor, &["drill", "no-allowed-hosts", "no-auth"]);
+        wait_findings(doctor, &["drill", "no-auth"]);
         let mut http = node.client();
         resume_effects(&mut http);
         client::store(&mut http, &Request::new("POST", &format!("{ADA}/erase")));

@@ -164,7 +164,7 @@ fn a_variable_overrides_the_file_and_is_named_as_the_origin() {
     let path = shipped();
 
     let output = phalanx(&["check-config", path.to_str().unwrap()])
-        .env("PHALANX__HTTP__LISTEN", "0.0.0.0:9090")
+        .env("PHALANX__HTTP__LISTEN", "127.0.0.1:9090")
         .output()
         .unwrap();
 
@@ -173,7 +173,7 @@ fn a_variable_overrides_the_file_and_is_named_as_the_origin() {
         .lines()
         .find(|line| line.starts_with("http.listen = "))
         .unwrap();
-    assert!(line.contains("\"0.0.0.0:9090\""), "{line}");
+    assert!(line.contains("\"127.0.0.1:9090\""), "{line}");
     assert!(
         line.ends_with("# environment variable PHALANX__HTTP__LISTEN"),
         "{line}"

@@ -9,7 +9,7 @@ use super::effects::set_off;
 use super::{Modules as _, fixture, fund, patched, post, serving, subscribe};
 use crate::cases::Fixture;
 
-const OF_SETTINGS: &str = "no-allowed-hosts,no-auth,no-backup";
+const OF_SETTINGS: &str = "no-auth,no-backup";
 
 #[track_caller]
 fn finds(site: &Fixture, codes: &[&str]) -> Vec<Value> {

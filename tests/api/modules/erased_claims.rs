@@ -37,11 +37,7 @@ fn takes(node: &Node, id: &str, value: &str) -> bool {
 
 #[track_caller]
 fn finds(site: &Fixture, codes: &[&str]) {
-    let arguments = [
-        "doctor",
-        "--json",
-        "--ignore=no-allowed-hosts,no-auth,no-backup",
-    ];
+    let arguments = ["doctor", "--json", "--ignore=no-auth,no-backup"];
     wait_findings(|| Ran::asking(site.node.address, &arguments), codes);
 }
 

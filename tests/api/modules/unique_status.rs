@@ -15,12 +15,7 @@ const BY_TOTAL: &str = "t.unique = {total: ({total}) => (total === 13 ? total : 
 
 #[track_caller]
 fn finds(site: &Fixture, codes: &[&str]) -> Vec<Value> {
-    let arguments = [
-        "doctor",
-        "--json",
-        "--ignore",
-        "no-allowed-hosts,no-auth,no-backup",
-    ];
+    let arguments = ["doctor", "--json", "--ignore", "no-auth,no-backup"];
     wait_findings(|| Ran::asking(site.node.address, &arguments), codes)
 }
 

@@ -205,19 +205,19 @@ fn too_large_requests_are_refused_by_their_part() {
     let long_target = format!("/v1/aggregates/account/e-1?after={}", "1".repeat(70_000));
     let too_long = send_raw(
         &fixture,
-        &format!("GET {long_target} HTTP/1.1\r\nHost: x\r\n\r\n"),
+        &format!("GET {long_target} HTTP/1.1\r\nHost: localhost\r\n\r\n"),
     );
     assert!(
         matches!(too_long, 414 | 431),
         "a target of 70,000 bytes: {too_long}"
     );
     let one = format!(
-        "GET /livez HTTP/1.1\r\nHost: x\r\nX-Long: {}\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nHost: localhost\r\nX-Long: {}\r\n\r\n",
         "x".repeat(70_000)
     );
     assert_eq!(send_raw(&fixture, &one), 431, "one long header");
     let fields: String = (0..2_000).map(|n| format!("X-{n}: {n}\r\n")).collect();
-    let many = format!("GET /livez HTTP/1.1\r\nHost: x\r\n{fields}\r\n");
+    let many = format!("GET /livez HTTP/1.1\r\nHost: localhost\r\n{fields}\r\n");
     assert_eq!(send_raw(&fixture, &many), 431, "many headers");
     assert_eq!(fixture.send_once(&Request::get("/livez")).status, 200);
 }
@@ -225,7 +225,7 @@ fn too_large_requests_are_refused_by_their_part() {
 #[test]
 fn a_chunked_body_counts_by_what_arrives() {
     let fixture = Fixture::new();
-    let head = "POST /v1/aggregates/account/e-1/commands/OpenAccount HTTP/1.1\r\nHost: x\r\n\
+    let head = "POST /v1/aggregates/account/e-1/commands/OpenAccount HTTP/1.1\r\nHost: localhost\r\n\
                 Content-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n";
     let small = r#"{"owner":"ada","currency":"EUR"}"#;
     let (left, right) = small.split_at(9);

@@ -51,7 +51,7 @@ fn requests_that_two_servers_could_read_differently_are_refused_and_end_the_conn
     let fixture = opened();
     let length = format!("Content-Length: {}\r\n", FIVE.len());
     let chunked = format!("12\r\n{FIVE}\r\n0\r\n\r\n");
-    let host = "Host: x\r\n";
+    let host = "Host: localhost\r\n";
     let encoding = "Transfer-Encoding: chunked\r\n";
     let cases = [
         (
@@ -122,7 +122,7 @@ fn requests_that_two_servers_could_read_differently_are_refused_and_end_the_conn
         ("no version", "GET /livez\r\n\r\n".to_owned()),
         (
             "a space in the target",
-            "GET /livez /x HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
+            "GET /livez /x HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(),
         ),
     ];
     let mut failures = Vec::new();
@@ -154,7 +154,7 @@ fn random_bytes_and_damaged_requests_harm_nobody() {
     let fixture = opened();
     let mut rng = seeded("garbage requests");
     let whole = format!(
-        "{DEPOSIT}Host: x\r\n{JSON}Content-Length: {}\r\nConnection: close\r\n\r\n{FIVE}",
+        "{DEPOSIT}Host: localhost\r\n{JSON}Content-Length: {}\r\nConnection: close\r\n\r\n{FIVE}",
         FIVE.len()
     );
     for _ in 0..150 {
@@ -186,10 +186,10 @@ fn requests_on_one_connection_are_answered_in_their_order() {
     let fixture = opened();
     let mut connection = Connection::open(fixture.node.address).expect("the node listens");
     let deposit = format!(
-        "{DEPOSIT}Host: x\r\n{JSON}Content-Length: {}\r\n\r\n{FIVE}",
+        "{DEPOSIT}Host: localhost\r\n{JSON}Content-Length: {}\r\n\r\n{FIVE}",
         FIVE.len()
     );
-    let health = "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n";
+    let health = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let pipeline = format!("{deposit}{health}{deposit}");
     connection
         .write(pipeline.as_bytes())
@@ -213,15 +213,18 @@ fn a_client_that_says_nothing_or_stops_halfway_loses_its_connection() {
             .set("HTTP__IDLE_TIMEOUT_MS", 1_200)
     });
     client::expect_success(&mut fixture.node.client(), &client::open("g-1"));
-    let half_body = format!("{DEPOSIT}Host: x\r\n{JSON}Content-Length: 18\r\n\r\n{{");
+    let half_body = format!("{DEPOSIT}Host: localhost\r\n{JSON}Content-Length: 18\r\n\r\n{{");
     let cases = [
         ("nothing", ""),
         ("half a request line", "GET /liv"),
-        ("half a header", "GET /livez HTTP/1.1\r\nHost: x\r\nX-"),
+        (
+            "half a header",
+            "GET /livez HTTP/1.1\r\nHost: localhost\r\nX-",
+        ),
         ("half a body", half_body.as_str()),
         (
             "a request, then silence",
-            "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n",
+            "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n",
         ),
     ];
     std::thread::scope(|scope| {

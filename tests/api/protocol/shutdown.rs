@@ -60,8 +60,8 @@ fn a_node_that_is_told_to_stop_while_it_starts_ends_with_code_0() {
 fn a_query_that_waits_for_its_view_is_told_that_the_node_stops() {
     let fixture = Fixture::new();
     let mut connection = Connection::open(fixture.node.address).expect("the node listens");
-    let both = b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n\
-                 GET /v1/views/accounts?after=0:999999&wait=9s HTTP/1.1\r\nHost: x\r\n\r\n";
+    let both = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n\
+                 GET /v1/views/accounts?after=0:999999&wait=9s HTTP/1.1\r\nHost: localhost\r\n\r\n";
     connection.write(both).expect("the node reads");
     connection.read_response(false).expect("an answer");
     fixture.node.signal(Signal::TERM);
@@ -78,7 +78,7 @@ fn idle_connections_do_not_keep_a_node_from_ending() {
         .collect();
     for connection in idle.iter_mut().take(10) {
         connection
-            .write(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
+            .write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
             .expect("the node reads");
         connection.read_response(false).expect("an answer");
     }

@@ -31,6 +31,8 @@ fn listen_addresses_that_appear_late_are_waited_for() {
     let (directory, mut systemd) = (temp_dir(), Supervisor::new());
     let setup = without_network(systemd.watching(NodeSetup::new(directory.path())))
         .with_config("[[cluster.peers]]\nid = 2\naddress = \"10.0.0.3:7080\"\n")
+        .set("AUTH__OPEN", true)
+        .set("TRANSPORT__PLAINTEXT", true)
         .set("HTTP__LISTEN", "10.0.0.1:8080")
         .set("CLUSTER__LISTEN", "10.0.0.2:7080");
 

@@ -22,6 +22,11 @@ fn every_released_key_keeps_its_value() {
         match line.strip_prefix('[') {
             Some(name) => section = name.trim_end_matches(']'),
             None => {
+                // This path starts at the file, and is printed in full.
+                if line.starts_with("data_dir") {
+                    assert!(printed.contains("/data/node-1\" "), "{printed}");
+                    continue;
+                }
                 let setting = format!("{section}.{line} ");
                 let is_kept = printed.lines().any(|it| it.starts_with(&setting));
                 assert!(is_kept, "{setting} is not in\n{printed}");

@@ -55,7 +55,7 @@ fn a_standby_serves_views_and_history_and_refuses_the_rest() {
     for site in [&source, &standby] {
         let said = site.cli(&["standby", "status"]).ok();
         assert!(said.contains("following"), "{said}");
-        let doctor = ["doctor", "--json", "--ignore", "no-allowed-hosts,no-auth"];
+        let doctor = ["doctor", "--json", "--ignore", "no-auth"];
         wait_findings(|| site.cli(&doctor), &[]);
     }
 }

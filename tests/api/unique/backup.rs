@@ -131,7 +131,7 @@ fn an_undone_erasure_keeps_the_takeover_of_its_value_and_both_have_it() {
         let doctor = [
             "doctor",
             "--json",
-            "--ignore=no-allowed-hosts,no-auth,no-backup,effects-paused",
+            "--ignore=no-auth,no-backup,effects-paused",
         ];
         let found = wait_findings(
             || Ran::asking(node.address, &doctor),

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 #[track_caller]
 fn finds(node: SocketAddr, codes: &[&str]) -> Vec<Value> {
-    let ignored = "--ignore=no-auth,no-allowed-hosts,no-backup";
+    let ignored = "--ignore=no-auth,no-backup";
     wait_findings(|| Ran::asking(node, &["doctor", "--json", ignored]), codes)
 }
 

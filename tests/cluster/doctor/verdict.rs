@@ -6,7 +6,7 @@ use harness::http::Request;
 use harness::{client, temp_dir, wait};
 use serde_json::{Value, json};
 
-const DOCTOR: [&str; 2] = ["doctor", "--ignore=no-auth,no-allowed-hosts,no-backup"];
+const DOCTOR: [&str; 2] = ["doctor", "--ignore=no-auth,no-backup"];
 
 /// Waits until node 1 gives this verdict with and without `health_only`, and returns the reasons.
 #[track_caller]

@@ -72,7 +72,10 @@ impl Testbed {
         let net = Net::create(test, directory.path())?;
         let members = NODES.map(|node| (node, net.member_address(node)));
         let setups = NODES.map(|node| {
-            let mut setup = NodeSetup::member(directory.path(), node, &members).production_timers();
+            let mut setup = NodeSetup::member(directory.path(), node, &members)
+                .production_timers()
+                .set("AUTH__OPEN", true)
+                .set("TRANSPORT__PLAINTEXT", true);
             setup.address = net.http_address(node);
             let wrapper = net.wrapper(node);
             let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();

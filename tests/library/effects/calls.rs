@@ -308,7 +308,11 @@ fn the_settings_of_a_call_are_read_from_the_file() {
     let file = directory.path().join("node.toml");
     let load = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        Settings::load_with(Some(&file), [])
+        // The working directory may hold the data of `make run`.
+        Settings::load_with(
+            Some(&file),
+            [("PHALANX__NODE__DATA_DIR".into(), "unused".into())],
+        )
     };
     let calls = load("[calls.charge]\ntimeout_ms = 50\n")
         .unwrap()

@@ -89,7 +89,9 @@ fn bodies_have_the_nodes_limit_and_not_axums() {
 
     let mut connection = Connection::open(address(&node)).unwrap();
     let over = LIMIT + 1;
-    let head = format!("POST /upload/length HTTP/1.1\r\nHost: x\r\nContent-Length: {over}\r\n\r\n");
+    let head = format!(
+        "POST /upload/length HTTP/1.1\r\nHost: localhost\r\nContent-Length: {over}\r\n\r\n"
+    );
     connection.write(head.as_bytes()).unwrap();
     assert_eq!(connection.read_response(false).unwrap().status, 413);
     let mut connection = Connection::open(address(&node)).unwrap();

@@ -59,14 +59,14 @@ async fn bad_names_are_refused_before_anything_is_opened() {
 }
 
 #[tokio::test]
-async fn public_routes_beside_an_open_api_stay_on_loopback() {
+async fn an_open_api_stays_on_loopback() {
     let directory = temp_dir();
     let mut settings = settings(&directory);
     settings.http.listen = (Ipv4Addr::UNSPECIFIED, 0).into();
     // Safety net: if the check is broken, this file fails the start before the node listens publicly.
     std::fs::write(&settings.node.data_dir, "").unwrap();
 
-    let message = refusal(program().public_routes("/api", bank), settings).await;
+    let message = refusal(program(), settings).await;
 
     assert!(message.contains("set auth.policy_file"), "{message}");
 }

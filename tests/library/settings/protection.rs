@@ -25,8 +25,10 @@ fn load(text: &str, variables: &[(&str, &str)]) -> Result<LoadedSettings, String
     let directory = temp_dir();
     let file = directory.path().join("node.toml");
     fs::write(&file, text).unwrap();
-    let variables = variables
+    // The working directory may hold the data of `make run`.
+    let variables = [("PHALANX__NODE__DATA_DIR", "unused")]
         .iter()
+        .chain(variables)
         .map(|(name, value)| (name.into(), value.into()));
     Settings::load_with(Some(&file), variables).map_err(|error| error.to_string())
 }
@@ -92,19 +94,26 @@ fn a_misspelt_variable_is_refused_while_its_protection_is_off() {
 }
 
 #[test]
-fn new_projects_and_production_examples_enforce_justified_reads() {
+fn the_production_guide_sets_only_facts_of_the_site() {
     let manual = include_str!("../../../docs/production.md");
     let (_, production) = manual.split_once("```toml\n").unwrap();
     let (production, _) = production.split_once("```").unwrap();
-    let template = include_str!("../../../src/cli/new/template/node.toml.in");
-    for text in [production, template] {
-        let loaded = load(text, &[]).unwrap();
-        assert_eq!(loaded.settings.http.after_write_window_s, 60);
-        assert!(!loaded.settings.http.allowed_hosts.is_empty());
-        assert_eq!(loaded.settings.cluster.shards, 1);
+    let facts = ["id", "zone", "data_dir", "listen", "peers", "_file", "url"];
+    for entry in load(production, &[]).unwrap().entries() {
+        let is_fact = facts.iter().any(|end| entry.key.ends_with(end));
+        assert!(
+            is_fact || entry.origin.to_string() == "default",
+            "{}",
+            entry.key
+        );
     }
-    let kubernetes = include_str!("../../../config/kubernetes/phalanx.yaml");
-    assert!(kubernetes.contains("\n    after_write_window_s = 60\n"));
-    let compose = include_str!("../../../config/docker/compose.yaml");
-    assert!(compose.contains("\n  PHALANX__HTTP__AFTER_WRITE_WINDOW_S: \"60\"\n"));
+}
+
+#[test]
+fn a_new_project_enforces_justified_reads_and_its_host_names() {
+    let template = include_str!("../../../src/cli/new/template/node.toml.in");
+    let http = load(template, &[]).unwrap().settings.http;
+    assert_eq!(http.after_write_window_s, 60);
+    // Its container may run with `auth.open`, which serves any name unless some are listed.
+    assert!(!http.allowed_hosts.is_empty());
 }

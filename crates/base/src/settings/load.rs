@@ -53,7 +53,7 @@ impl Entry {
 impl Settings {
     /// Loads the defaults, then the file if one is given, then this process's environment; later sources
     /// override earlier ones. The default sizes of caches and buffers are lowered to fit the memory limit of the
-    /// process's cgroup.
+    /// process's cgroup. The file's relative paths, and the default `node.data_dir`, start at the file's directory.
     ///
     /// Pass the result's `settings` field to `NodeBuilder::run` or `NodeBuilder::start`.
     ///
@@ -91,6 +91,7 @@ impl Settings {
             from_file,
             from_environment,
             app,
+            path.and_then(paths::directory_of).as_deref(),
             home.filter(|home| home.is_absolute()),
         )
     }
@@ -193,6 +194,7 @@ fn merge(
     file: Layer,
     environment: Layer,
     app: AppLayer,
+    file_directory: Option<&Path>,
     home: Option<&Path>,
 ) -> Result<LoadedSettings, SettingsError> {
     let mut values = schema::to_dict(&Settings::default())?;
@@ -220,10 +222,21 @@ fn merge(
     let mut violations = Vec::new();
     let mut resolve = |key: &str, path: &mut PathBuf| {
         let setting = format!("`{key}` = {path:?}");
-        match paths::resolve(path, home) {
-            Ok(None) => {}
-            Ok(Some(warning)) => warnings.push(format!("{}: {setting} {warning}", origin_of(key))),
-            Err(error) => violations.push(Violation::new(&[key], format!("{setting} {error}"))),
+        let directory = file_directory.filter(|_| match origin_of(key) {
+            Origin::File { .. } => true,
+            Origin::Default => key == paths::DATA_DIR,
+            Origin::Environment { .. } | Origin::Program => false,
+        });
+        let resolved = paths::resolve(path, directory, home);
+        let started = directory.map_or(Ok(None), |it| paths::start_at(it, key, path));
+        for outcome in [resolved, started] {
+            match outcome {
+                Ok(None) => {}
+                Ok(Some(warning)) => {
+                    warnings.push(format!("{}: {setting} {warning}", origin_of(key)))
+                }
+                Err(error) => violations.push(Violation::new(&[key], format!("{setting} {error}"))),
+            }
         }
     };
     for (key, path) in paths::KEYS.into_iter().zip(paths::values(&mut settings)) {

@@ -1,6 +1,6 @@
-//! Handles path settings that contain unexpanded shell syntax: quotes, `~` and variables.
+//! Resolves path settings: where a relative path starts, and unexpanded shell syntax (quotes, `~` and variables).
 //!
-//! If such a path were taken literally as the data directory, the node would create it and start without its data.
+//! If the data directory were resolved to another place, the node would create it and start without its data.
 //!
 //! Invariant: a path that exists as written is used as written, because a node may already keep its
 //! data there.
@@ -12,9 +12,13 @@ use thiserror::Error;
 use super::Settings;
 use super::environment::unquoted;
 
+pub(super) const DATA_DIR: &str = "node.data_dir";
+/// The file that every data directory has.
+const DATA_DIR_MARKER: &str = "format";
+
 /// The keys whose values are paths, in the order of [`values`].
 pub(crate) const KEYS: [&str; 15] = [
-    "node.data_dir",
+    DATA_DIR,
     "backup.credentials_file",
     "backup.ca_file",
     "backup.web_identity_token_file",
@@ -64,11 +68,62 @@ pub(super) enum Ambiguous {
     NoHome,
     #[error("starts with `~name`, which is not expanded; write the full path")]
     OtherHome,
+    #[error(
+        "starts at the settings file, and so means {meant:?}; but {what} is at {former:?}, below the working \
+         directory. To keep using it, set the key to {former:?}, or move it"
+    )]
+    Elsewhere {
+        what: &'static str,
+        meant: PathBuf,
+        former: PathBuf,
+    },
 }
 
-/// Resolves shell syntax in a path, and returns a warning if it had any.
+/// The directory at which the relative paths of a settings file start. `None` if that is the working directory, as it
+/// is for `/dev/stdin` or a pipe.
+pub(super) fn directory_of(file: &Path) -> Option<PathBuf> {
+    let directory = std::path::absolute(file.parent()?).ok()?;
+    (file.is_file() && directory != Path::new("/dev")).then_some(directory)
+}
+
+/// Makes a relative path start at `directory`. Releases up to 0.6.0 started it at the working directory, so this refuses
+/// if only that place has the file or the data, and returns a warning if both have.
+pub(super) fn start_at(
+    directory: &Path,
+    key: &str,
+    path: &mut PathBuf,
+) -> Result<Option<String>, Ambiguous> {
+    if path.is_absolute() || path.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let found = |place: &Path| match key {
+        DATA_DIR => place.join(DATA_DIR_MARKER).canonicalize().ok(),
+        _ => place.canonicalize().ok(),
+    };
+    let former = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+    let meant = directory.join(&path);
+    path.clone_from(&meant);
+    match (found(&meant), found(&former)) {
+        (None, Some(_)) => Err(Ambiguous::Elsewhere {
+            what: if key == DATA_DIR {
+                "the data"
+            } else {
+                "the file"
+            },
+            meant,
+            former,
+        }),
+        (Some(one), Some(other)) if one != other => Ok(Some(format!(
+            "starts at the settings file, and so means {meant:?}, not {former:?}, which also exists; write the full path"
+        ))),
+        _ => Ok(None),
+    }
+}
+
+/// Resolves shell syntax in a path that starts at `directory`, and returns a warning if it had any.
 pub(crate) fn resolve(
     path: &mut PathBuf,
+    directory: Option<&Path>,
     home: Option<&Path>,
 ) -> Result<Option<String>, Ambiguous> {
     let Some(written) = path.to_str() else {
@@ -79,8 +134,12 @@ pub(crate) fn resolve(
         return Ok(None);
     }
     // If it is unknown whether the path exists, assume that it does: it may hold data.
-    if path.try_exists().unwrap_or(true) {
-        let literal = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+    let mut places = directory
+        .map(|it| it.join(&path))
+        .into_iter()
+        .chain([path.clone()]);
+    if let Some(literal) = places.find(|it| it.try_exists().unwrap_or(true)) {
+        let literal = std::path::absolute(&literal).unwrap_or(literal);
         return Ok(Some(format!(
             "is taken literally, without shell expansion, because {literal:?} exists; if you meant another path, \
              stop the node, move the contents there and set the full path"

@@ -205,6 +205,8 @@ fn the_files_of_a_loopback_cluster_differ_from_the_defaults_where_they_must_only
         own.node.data_dir = defaults.node.data_dir.clone();
         own.http.listen = defaults.http.listen;
         own.cluster.listen = defaults.cluster.listen;
+        own.cluster.shards = defaults.cluster.shards;
+        own.modules.samples = defaults.modules.samples;
         own.cluster.peers.clear();
         assert_eq!(own, defaults);
     }

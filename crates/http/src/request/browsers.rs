@@ -6,7 +6,8 @@
 //! In DNS rebinding, an attacker points their own DNS name at this node. Their page is then same-origin, so `Origin`
 //! equal to `Host` proves nothing. The attack works only over plain HTTP, because the node has no certificate for
 //! the attacker's name. So a plain HTTP page may write only if its host is an IP address, `localhost` or a configured
-//! name. Reads by such a page cannot be told from any other client's, so only `http.allowed_hosts` stops them.
+//! name. Reads by such a page cannot be told from any other client's, so a node without tokens serves no other
+//! name at all, unless `auth.open` says that it serves everybody.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -14,7 +15,7 @@ use http::header::{
     ACCESS_CONTROL_REQUEST_METHOD, ALLOW, HOST, ORIGIN, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request};
-use phalanx_base::settings::HttpSettings;
+use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::public_url::PublicUrl;
 use phalanx_base::settings::values::web_origin::{
     WebOrigin, is_address_or_localhost, parse_host, split_port,
@@ -49,19 +50,18 @@ pub(crate) struct BrowserPolicy {
     allowed_origins: Vec<WebOrigin>,
     allowed_hosts: Vec<String>,
     public_origin: Option<WebOrigin>,
+    refuses_unknown_hosts: bool,
 }
 
-impl From<&HttpSettings> for BrowserPolicy {
-    fn from(settings: &HttpSettings) -> Self {
-        // Settings built in code may have an invalid host. Keep it in the list, where it matches nothing. Dropping
-        // it could leave the list empty, which allows every host name.
-        let host = |text: &String| parse_host(text).unwrap_or_else(|_| text.clone());
-        let origins = settings.allowed_origins.iter();
-        let public_url = PublicUrl::parse(&settings.public_url).unwrap_or_default();
+impl From<&Settings> for BrowserPolicy {
+    fn from(Settings { http, auth, .. }: &Settings) -> Self {
+        let (origins, hosts) = (http.allowed_origins.iter(), http.allowed_hosts.iter());
+        let public_url = PublicUrl::parse(&http.public_url).unwrap_or_default();
         Self {
             allowed_origins: origins.flat_map(|text| WebOrigin::parse(text)).collect(),
-            allowed_hosts: settings.allowed_hosts.iter().map(host).collect(),
+            allowed_hosts: hosts.flat_map(|text| parse_host(text)).collect(),
             public_origin: public_url.origin(),
+            refuses_unknown_hosts: !http.allowed_hosts.is_empty() || !(auth.is_on() || auth.open),
         }
     }
 }
@@ -78,8 +78,8 @@ impl BrowserPolicy {
         parts: &request::Parts,
     ) -> Result<(), Box<Problem>> {
         let is_probe = permission == Permission::Probe;
-        if !self.allowed_hosts.is_empty() && !is_probe && !self.has_known_host(parts) {
-            let detail = "the host name of the request is not in http.allowed_hosts";
+        if self.refuses_unknown_hosts && !is_probe && !self.has_known_host(parts) {
+            let detail = "the node does not serve the host name of the request; add it to http.allowed_hosts";
             return Err(Box::new(Problem::new(Code::MisdirectedRequest, detail)));
         }
         if parts.method.is_safe() {

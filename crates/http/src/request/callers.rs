@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, request};
 use phalanx_auth::{Authenticator, Caller, is_valid_principal};
-use phalanx_base::settings::HttpSettings;
+use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::principal_header::principal_header;
 use phalanx_net::tls::HttpsCertificate;
 
@@ -32,17 +32,18 @@ pub struct Callers {
     pub(crate) after_write_window: Option<Duration>,
 }
 
-impl From<&HttpSettings> for Callers {
-    fn from(settings: &HttpSettings) -> Self {
+impl From<&Settings> for Callers {
+    fn from(settings: &Settings) -> Self {
+        let http = &settings.http;
         Self {
             // The header name was validated when the settings were loaded.
-            header: principal_header(&settings.principal_header).unwrap_or_default(),
-            required: settings.require_principal,
+            header: principal_header(&http.principal_header).unwrap_or_default(),
+            required: http.require_principal,
             browsers: BrowserPolicy::from(settings),
             authenticator: None,
             certificate: None,
-            after_write_window: (settings.after_write_window_s > 0)
-                .then(|| Duration::from_secs(settings.after_write_window_s)),
+            after_write_window: (http.after_write_window_s > 0)
+                .then(|| Duration::from_secs(http.after_write_window_s)),
         }
     }
 }

@@ -339,8 +339,8 @@ codes! {
         "Send uncompressed JSON with Content-Type: application/json.";
     MisdirectedRequest "misdirected-request" MISDIRECTED_REQUEST false NotApplied
         "The node does not serve this host name"
-        "http.allowed_hosts is set, and the name in Host (or :authority) is neither in it nor the \
-         host of http.public_url. IP addresses, localhost and the health probes are always served."
+        "The name in Host (or :authority) is neither in http.allowed_hosts nor the host of http.public_url, \
+         and either that list is set, or the node has no policy and no auth.open. IP addresses, localhost and the health probes are always served."
         "Use one of the node's names, or add this one to http.allowed_hosts. Behind a proxy, the name \
          that counts is the one that the proxy sends.";
     CommandRejected "command-rejected" UNPROCESSABLE_ENTITY false NotApplied

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
+use phalanx_actors::layout::Boundaries;
 use phalanx_base::util::files::{read_or_backup, remove_if_present, replace_synced};
 
 use super::directory::{DATABASE, FORMAT, Format};
@@ -17,7 +18,7 @@ use crate::Journal;
 use crate::disk::derived;
 use crate::format::disk::Table;
 use crate::format::mark;
-use crate::format::types::Identity;
+use crate::format::types::{Identity, OpenError};
 
 const FINGERPRINT: &str = "fingerprint";
 
@@ -28,8 +29,21 @@ pub fn is_data_dir(data_dir: &Path) -> bool {
 
 /// A directory's identity, if its format file can be read. A node may be running on it.
 pub fn identify(data_dir: &Path) -> Option<Identity> {
+    Some(read_format(data_dir)?.identity())
+}
+
+/// Compares a directory with the settings as opening it would, if its format file can be read. A node may be running on it.
+pub fn check_identity(
+    data_dir: &Path,
+    identity: &Identity,
+    boundaries: &Boundaries,
+) -> Result<(), OpenError> {
+    read_format(data_dir).map_or(Ok(()), |it| it.check(identity, Some(boundaries), data_dir))
+}
+
+fn read_format(data_dir: &Path) -> Option<Format> {
     let bytes = read_or_backup(&data_dir.join(FORMAT), Format::open).ok()?;
-    Some(Format::open(&bytes).ok()?.identity())
+    Format::open(&bytes).ok()
 }
 
 /// Fails if a running node holds this directory's lock. Call it before writing marker files, because a running

@@ -83,7 +83,6 @@ fn settings(number: usize, http: SocketAddr, members: &[SocketAddr], backup: &st
     format!(
         r#"node.id = {number}
 http.listen = "{http}"
-http.allowed_hosts = ["localhost"]
 http.principal_header = "{PRINCIPAL_HEADER}"
 cluster.name = "demo"
 cluster.listen = "{listen}"

@@ -38,7 +38,7 @@ export default {
 "#;
 
 fn doctor(site: &Site) -> harness::backup::Ran {
-    site.cli(&["doctor", "--ignore=no-allowed-hosts,no-auth,no-backup"])
+    site.cli(&["doctor", "--ignore=no-auth,no-backup"])
 }
 
 /// A consumer's poll, without which a pull subscription attempts nothing.

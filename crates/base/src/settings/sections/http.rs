@@ -102,7 +102,7 @@ pub struct HttpSettings {
     /// `public_url` and the health probes are always served. A page loaded over plain HTTP under any other
     /// name, including the console, can make changes only if that name is listed here.
     ///
-    /// Default `[]`: any name is served.
+    /// Default `[]`: a node with `auth.policy_file` or `auth.open` serves any name, and another node only those above.
     pub allowed_hosts: Vec<String>,
     /// Request header in which an authenticating proxy names the caller, such as `X-Forwarded-User`. Its
     /// value (up to 255 bytes of UTF-8) is stored with a command's events and shown as `authid`. The node

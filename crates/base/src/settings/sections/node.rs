@@ -18,8 +18,8 @@ pub struct NodeSettings {
     /// Default 1, range 1 to 9223372036854775807. It is written into the data directory at the first start,
     /// and a directory with another id is refused.
     pub id: u64,
-    /// Directory for the journal and all other data of the node. A relative path starts at the working
-    /// directory, and `~/` at `$HOME`; variables are not expanded.
+    /// Directory for the journal and all other data of the node. A relative path starts at the settings
+    /// file, or without one or in a variable at the working directory. `~/` is `$HOME`; variables are not expanded.
     ///
     /// Default `"data/node-1"`, not empty. It is created if missing, and only one process can use it at a
     /// time.

@@ -18,9 +18,9 @@ fn sample() -> Value {
 
 #[test]
 fn the_header_that_names_callers_appears_where_it_is_read() {
-    let mut settings = phalanx_base::settings::HttpSettings::default();
-    settings.principal_header = "X-Forwarded-User".to_owned();
-    settings.require_principal = true;
+    let mut settings = phalanx_base::settings::Settings::default();
+    settings.http.principal_header = "X-Forwarded-User".to_owned();
+    settings.http.require_principal = true;
     let document = document(
         &TypeRegistry::default(),
         &[],

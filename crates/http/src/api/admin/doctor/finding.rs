@@ -104,15 +104,6 @@ pub(super) const NO_HTTPS: Kind = Kind(
     "no-https",
     "Set `[http.tls]`, or listen on loopback behind a proxy that has TLS.",
 );
-pub(super) const NO_MEMBER_TLS: Kind = Kind(
-    "no-member-tls",
-    "Set `[transport.tls]` on every member, and restart them together.",
-);
-pub(super) const NO_ALLOWED_HOSTS: Kind = Kind(
-    "no-allowed-hosts",
-    "Set `http.allowed_hosts` to the host names that clients use. If they use only IP addresses, list just \
-     `localhost`.",
-);
 pub(super) const AUTH_DIFFERS: Kind = Kind(
     "auth-differs",
     "Give every member the same `[auth]`, and restart the members whose settings you changed.",

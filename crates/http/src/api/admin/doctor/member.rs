@@ -108,7 +108,7 @@ pub(crate) async fn answer_member(app: &App, target: &str) -> Option<QueryRespon
 
 async fn examine(app: &App) -> Option<MemberReport> {
     let doctor = app.doctor.as_ref()?;
-    let mut findings = of_settings(&doctor.settings, app.router.has_peers());
+    let mut findings = of_settings(&doctor.settings);
     for warning in &doctor.warnings {
         findings.push(finding::SETTINGS_WARNING.found(warning));
     }
@@ -133,22 +133,14 @@ async fn examine(app: &App) -> Option<MemberReport> {
     })
 }
 
-fn of_settings(settings: &Settings, has_peers: bool) -> Vec<Finding> {
-    let is_exposed = |address: std::net::SocketAddr| !address.ip().to_canonical().is_loopback();
+fn of_settings(settings: &Settings) -> Vec<Finding> {
+    let is_exposed = !settings.http.listen.ip().to_canonical().is_loopback();
     let mut findings = Vec::new();
     if !settings.auth.is_on() {
         findings.push(finding::NO_AUTH.found("any client may read, write and operate everything"));
     }
-    if is_exposed(settings.http.listen) && !settings.http.tls.is_on() {
+    if is_exposed && !settings.http.tls.is_on() {
         findings.push(finding::NO_HTTPS.found("tokens and data cross the network in plain text"));
-    }
-    if has_peers && is_exposed(settings.cluster.listen) && !settings.transport.tls.is_on() {
-        let detail = "any process that reaches `cluster.listen` can act as a member";
-        findings.push(finding::NO_MEMBER_TLS.found(detail));
-    }
-    if settings.http.allowed_hosts.is_empty() {
-        let detail = "every host name is served, so a web page can reach the node by DNS rebinding";
-        findings.push(finding::NO_ALLOWED_HOSTS.found(detail));
     }
     findings
 }
@@ -312,26 +304,16 @@ mod tests {
     }
 
     #[test]
-    fn open_ports_beyond_loopback_need_tls() {
-        let codes = |settings: &Settings, has_peers| {
-            Vec::from_iter(
-                of_settings(settings, has_peers)
-                    .into_iter()
-                    .map(|it| it.code),
-            )
+    fn a_client_port_beyond_loopback_needs_tls() {
+        let codes = |settings: &Settings| {
+            Vec::from_iter(of_settings(settings).into_iter().map(|it| it.code))
         };
         let mut settings = Settings::default();
         settings.auth.policy_file = "policy.toml".into();
-        settings.http.allowed_hosts.push("localhost".to_owned());
-        assert_eq!(codes(&settings, true), [""; 0]);
+        assert_eq!(codes(&settings), [""; 0]);
         settings.http.listen.set_ip([0; 4].into());
-        settings.cluster.listen.set_ip([0; 4].into());
-        assert_eq!(codes(&settings, false), ["no-https"]);
-        assert_eq!(codes(&settings, true), ["no-https", "no-member-tls"]);
+        assert_eq!(codes(&settings), ["no-https"]);
         settings.http.tls.certificate_file = "https.crt".into();
-        settings.transport.tls.certificate_file = "node.crt".into();
-        settings.transport.tls.private_key_file = "node.key".into();
-        settings.transport.tls.ca_file = "ca.crt".into();
-        assert_eq!(codes(&settings, true), [""; 0]);
+        assert_eq!(codes(&settings), [""; 0]);
     }
 }
