@@ -23,8 +23,6 @@ x-node: &node
     start_period: 5m
 
 x-settings: &settings
-  # Uncomment before a new cluster's first start to allow transactions across all aggregates. The default is 8 shards.
-  # PHALANX__CLUSTER__SHARDS: "1"
   PHALANX__CLUSTER__LISTEN: 0.0.0.0:7080
   PHALANX__CLUSTER__PEERS: >-
     [{id = 1, address = "node-1:7080"}, {id = 2, address = "node-2:7080"}, {id = 3, address = "node-3:7080"}]
@@ -32,10 +30,7 @@ x-settings: &settings
   PHALANX__HTTP__TLS__CERTIFICATE_FILE: /etc/phalanx/secrets/https.crt
   PHALANX__HTTP__TLS__PRIVATE_KEY_FILE: /etc/phalanx/secrets/https.key
   PHALANX__AUTH__POLICY_FILE: /etc/phalanx/secrets/policy.toml
-  # `after=` justifies a fresh read only this soon after a write; later reads must name a justification.
-  PHALANX__HTTP__AFTER_WRITE_WINDOW_S: "60"
-  # `phalanx doctor` recommends listing the host names that clients use, and a backup.
-  # PHALANX__HTTP__ALLOWED_HOSTS: localhost,orders.example.com
+  # `phalanx doctor` recommends a backup.
   # PHALANX__BACKUP__URL: s3://company-backups/phalanx
   # PHALANX__BACKUP__REGION: eu-central-1
   # PHALANX__BACKUP__CREDENTIALS_FILE: /etc/phalanx/secrets/s3-keys

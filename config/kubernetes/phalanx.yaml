@@ -10,12 +10,6 @@ metadata:
   name: phalanx
 data:
   node.toml: |
-    [http]
-    # `after=` justifies a fresh read only this soon after a write; later reads must name a justification.
-    after_write_window_s = 60
-    # `phalanx doctor` recommends listing the host names that clients use, and the backup below.
-    # allowed_hosts = ["phalanx", "orders.example.com"]
-
     [http.tls]
     certificate_file = "/etc/phalanx/secrets/https.crt"
     private_key_file = "/etc/phalanx/secrets/https.key"
@@ -30,6 +24,7 @@ data:
     # The default is one for each core of the machine, and each may use modules.heap_bytes for every module.
     engines = 2
 
+    # `phalanx doctor` recommends a backup.
     # [backup]
     # url = "s3://company-backups/phalanx"
     # region = "eu-central-1"
@@ -43,8 +38,8 @@ data:
 
     [cluster]
     listen = "0.0.0.0:7080"
-    # Uncomment before a new cluster's first start to allow transactions across all aggregates. Default: 8 shards.
-    # shards = 1
+    # A new cluster has one shard, and a standby as many as its source. The first start fixes another count:
+    # shards = 12
     # Types that must share a shard, as printed by `phalanx cluster plan`. Also fixed at the first start.
     # boundaries.enrolment = ["course", "student"]
     # Set this to false before you add or replace a node.

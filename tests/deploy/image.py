@@ -93,7 +93,7 @@ def build(image: Path, context: str | None) -> None:
     shutil.copy("Dockerfile", image)
 
 
-def run(image: Path, publish: str, volumes: list[str]) -> None:
+def run(image: Path, publish: str, volumes: list[str], environment: list[str]) -> None:
     root, instructions = image / "image", stages(image / "Dockerfile")["image"]
     last = dict(instructions)
     for volume in volumes:
@@ -107,14 +107,18 @@ def run(image: Path, publish: str, volumes: list[str]) -> None:
         mount.unlink(missing_ok=True)
         mount.symlink_to(source)
     variables = dict(text.replace("=/", f"={root}/").split("=") for name, text in instructions if name == "ENV")
+    variables |= dict(pair.split("=", 1) for pair in environment)
     address, port = publish.rsplit(":", 1)
     assert variables["PHALANX__HTTP__LISTEN"] == f"0.0.0.0:{port}" and address.startswith("127.0.0.1:")
-    variables |= {"PHALANX__HTTP__LISTEN": address, "PHALANX__CLUSTER__LISTEN": os.environ["PHALANX__CLUSTER__LISTEN"]}
     # The stock node with its samples stands in for the project's program.
     variables["PHALANX__MODULES__SAMPLES"] = "true"
     command = json.loads(last["ENTRYPOINT"]) + json.loads(last["CMD"])
     os.chdir(root / last["WORKDIR"].lstrip("/"))
-    os.execve(root / "usr/local/bin" / command[0], command, variables)
+    program = root / "usr/local/bin" / command[0]
+    # The node runs on loopback here, so check that it would also start on the image's address.
+    subprocess.run([program, "check-config", "--quiet", *command[2:]], env=variables, check=True)
+    variables |= {"PHALANX__HTTP__LISTEN": address, "PHALANX__CLUSTER__LISTEN": os.environ["PHALANX__CLUSTER__LISTEN"]}
+    os.execve(program, command, variables)
 
 
 def main() -> None:
@@ -128,13 +132,14 @@ def main() -> None:
     running.add_argument("--stop-timeout", type=int)
     running.add_argument("--publish", required=True)
     running.add_argument("--volume", action="append", default=[])
+    running.add_argument("--env", action="append", default=[])
     running.add_argument("tag")
     arguments = parser.parse_args()
     image = Path(os.environ["IMAGES"], arguments.tag)
     if arguments.command == "build":
         build(image, arguments.build_context)
     else:
-        run(image, arguments.publish, arguments.volume)
+        run(image, arguments.publish, arguments.volume, arguments.env)
 
 
 if __name__ == "__main__":

@@ -173,7 +173,7 @@ def image(work: Path, binary: str, http: str, cluster: str) -> None:
         assert "src" in copied and not copied & {"secrets", "my.token", "data"}, copied
 
         account = f"{terminals.url}/v1/aggregates/account/a-1"
-        start = f"docker run --publish {http}:8080 --volume data:/var/lib/phalanx shop"
+        start = f"docker run --publish {http}:8080 --volume data:/var/lib/phalanx --env PHALANX__AUTH__OPEN=true shop"
         run(start)
         body = '{"owner": "ada", "currency": "EUR"}'
         run(f"curl -H 'Content-Type: application/json' --data '{body}' {account}/commands/OpenAccount")
