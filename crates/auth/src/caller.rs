@@ -2,7 +2,7 @@
 
 pub(super) mod view_claims;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -285,18 +285,16 @@ impl Caller {
         })
     }
 
-    /// For each column of `view` that the caller's permissions filter on, the values that make a row visible.
-    pub fn row_filters(&self, view: &str) -> Vec<(&str, Scope)> {
-        let mut columns: BTreeMap<&str, Vec<Match>> = BTreeMap::new();
+    /// For each column of `view` that the caller's permissions filter on, the values that make a row visible. They form
+    /// no `Scope`, in which the prefix `7*` would absorb the value `7`: only the value matches an integer.
+    pub fn row_filters(&self, view: &str) -> BTreeMap<&str, BTreeSet<&Match>> {
+        let mut columns: BTreeMap<&str, BTreeSet<&Match>> = BTreeMap::new();
         let grants = self.binding.grants.iter();
         for filter in grants.filter_map(|grant| grant.row_filter(view)) {
             let matches = columns.entry(filter.name.as_str()).or_default();
-            matches.extend_from_slice(filter.value.matches());
+            matches.extend(filter.value.matches());
         }
-        let columns = columns.into_iter();
         columns
-            .map(|(column, matches)| (column, Scope::from_iter(matches)))
-            .collect()
     }
 
     /// Whether this caller has every claim value that `earlier` got from its token. Claims from views are ignored.

@@ -66,7 +66,7 @@ pub use self::query::report::{
     MAX_DEPTH, ReportKind, filtered_link, group_choices, listed, named_links,
 };
 pub use self::query::row_filter::{ColumnFilter, RowFilter};
-pub use self::query::selection::{GRANTED_PREFIX, MAX_IN_VALUES, MAX_LIMIT, MAX_OFFSET};
+pub use self::query::selection::{MAX_IN_VALUES, MAX_LIMIT, MAX_OFFSET};
 pub use self::query::sql::{SqlQuery, SqlRows, SqlValue};
 pub use self::query::subscription::{ChangeId, ChangeNotification, ChangeSubscription, Reset};
 pub use self::query::views::REPLICA_MOVE_TIMEOUT;

@@ -67,7 +67,7 @@ fn a_cursor_continues_under_other_permissions() {
         }
     }
     let foreign = "/v1/views/accounts?granted.currency=GBP";
-    assert_eq!(site.get("eur", foreign).status, 400);
+    assert!(ids(&site.get("eur", foreign)).is_empty());
     assert!(ids(&site.get("both", foreign)).is_empty());
 }
 

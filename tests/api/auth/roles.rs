@@ -119,8 +119,7 @@ fn a_row_filter_shows_only_the_callers_rows() {
 
     assert_problem(&page("grace", "/changes?owner=x"), 403, "forbidden");
     assert_problem(&page("ada", "/changes?id=g-1"), 403, "forbidden");
-    assert_eq!(page("ada", "/changes?id[in]=g-1").status, 400);
-    let target = "/v1/views/accounts/changes";
+    let target = "/v1/views/accounts/changes?id[in]=ada,g-1";
     let mut changes = Stream::open_as(secured.node.address, target, &token("ada"));
     assert_eq!(changes.told().kind, "reset");
     for id in ["g-1", "ada"] {

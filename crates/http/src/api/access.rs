@@ -233,12 +233,13 @@ pub(crate) fn authorize(
         Permission::AggregateList => Need::History(&first, None),
         Permission::ViewPage | Permission::ViewRow | Permission::ViewChanges => {
             let view = first.into_owned();
-            if !caller.may(Need::View(&view)) {
-                rows::restrict(app, caller, rules.permission, &view, parts)?;
-            }
+            rows::restrict(app, caller, rules.permission, &view, parts)?;
             return rows::restrict_links(app, caller, &view, parts);
         }
-        Permission::Events => return ids::check_events(app, caller, parts),
+        Permission::Events => {
+            ids::check_events(app, caller, parts)?;
+            return raw_events::check(app, caller, parts);
+        }
         Permission::Subscription => Need::Subscription(&first),
         Permission::Inbox => Need::Inbox(&first),
         Permission::Deploy => Need::Deploy(&first),

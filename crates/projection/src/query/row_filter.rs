@@ -1,11 +1,12 @@
 //! Limits a reader to some rows of a view, whatever its query says.
 //!
-//! Invariant: pages (in SQL) and change streams (in memory) accept the same rows.
+//! Invariant: pages (in SQL) and change streams (in memory) accept the same rows. A value matches only as its canonical
+//! text, which is the one that an answer shows.
 
 use std::collections::BTreeSet;
 
 use phalanx_actors::projection::{
-    ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, quoted, terms_table,
+    ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, float_from_stored, quoted, terms_table,
 };
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +24,7 @@ pub struct RowFilter(pub Vec<ColumnFilter>);
 #[serde(deny_unknown_fields)]
 pub struct ColumnFilter {
     pub column: String,
-    /// The values, in the same text form as in a query string.
+    /// The values, each as its canonical text.
     pub values: Vec<String>,
     pub prefixes: Vec<String>,
     /// Whether the column is a list, in which case a row matches if any item does.
@@ -47,15 +48,55 @@ struct Condition {
 }
 
 impl RowFilter {
-    /// Resolves the filter against `table`. A missing or hidden column matches no row, and neither does a value of the
-    /// wrong type.
+    /// Resolves the filter against `table`. A missing or hidden column matches no row, and neither does a text that is
+    /// not canonical for its column.
     pub(crate) fn predicate(&self, table: &Table) -> Predicate {
         let conditions = self.0.iter().filter_map(|filter| filter.condition(table));
         Predicate(conditions.collect())
     }
 }
 
+/// The value of a column whose canonical text is `text`. So `007` gives no integer, although a query may spell 7 so.
+fn canonical_value(table: &Table, column: usize, text: &str) -> Option<Value> {
+    let name = &table.columns.get(column)?.name;
+    let value = parse_value(table, column, name, text).ok()?;
+    let canonical = match &value {
+        Value::Integer(stored) if table.kind(name) == ColumnKind::Float => {
+            serde_json::to_string(&float_from_stored(*stored)).ok()?
+        }
+        Value::Integer(number) => number.to_string(),
+        Value::Time(time) => time.to_string(),
+        Value::Text(_) | Value::Boolean(_) | Value::Null => return Some(value),
+    };
+    (canonical == text).then_some(value)
+}
+
 impl ColumnFilter {
+    /// Drops the values and prefixes that cannot match a value of the column's type. What remains can be compared as
+    /// text, and means the same to a member of protocol 11.
+    #[must_use]
+    pub fn fitted_to(mut self, table: &Table) -> Self {
+        if let Some(column) = column_at(table, &self.column)
+            && !self.is_list
+            && !table
+                .columns
+                .get(column)
+                .is_some_and(|it| is_text(table, it))
+        {
+            self.prefixes.clear();
+            self.values
+                .retain(|text| canonical_value(table, column, text).is_some());
+        }
+        self
+    }
+
+    /// Whether `text` is one of the values, or begins with one of the prefixes.
+    #[must_use]
+    pub fn contains(&self, text: &str) -> bool {
+        self.values.iter().any(|value| value == text)
+            || self.prefixes.iter().any(|prefix| text.starts_with(prefix))
+    }
+
     fn condition(&self, table: &Table) -> Option<Condition> {
         let column = column_at(table, &self.column)?;
         let is_list = self.is_list && table.kind(&self.column) == ColumnKind::List;
@@ -63,7 +104,7 @@ impl ColumnFilter {
         let values = self.values.iter();
         let values = values.filter_map(|text| match is_list {
             true => Some(Value::from(text)),
-            false => parse_value(table, column, &self.column, text).ok(),
+            false => canonical_value(table, column, text),
         });
         let prefixes = self.prefixes.iter().filter(|_| is_text);
         let ranges = prefixes.map(|text| (Value::from(text), upper_bound(text).map(Value::from)));

@@ -34,9 +34,9 @@ const MAX_CURSOR_BYTES: usize = 4096;
 pub const MAX_IN_VALUES: usize = 100;
 /// The maximum number of filters prefixed like `and1.`.
 const MAX_PREFIXED: usize = 32;
-/// Marks a filter that expresses the reader's permissions. Permissions may change between pages, so such a filter is
-/// left out of the cursor's fingerprint. A client gains nothing by sending one: any filter only narrows the result.
-pub const GRANTED_PREFIX: &str = "granted.";
+/// Marks a filter in which a member of protocol 11 forwards the reader's permissions. These may change between pages, so
+/// it is left out of the cursor's fingerprint. A client gains nothing by sending one: any filter only narrows the result.
+pub(super) const GRANTED_PREFIX: &str = "granted.";
 
 /// How a column is compared with one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

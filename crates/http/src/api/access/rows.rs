@@ -1,24 +1,22 @@
 //! Restricts a caller to their own rows of a view (`view:NAME?COLUMN=VALUE`).
 //!
-//! A request for a page or a change stream gets a filter, which is forwarded with the query. A filter on a single value
-//! of a single column goes into the query string, which members of every release understand. Any other filter becomes a
-//! [`RowFilter`]. A request for a single row gets no filter: the row is read first, and then shown or hidden.
+//! A request for a page or a change stream gets a [`RowFilter`], which is forwarded with the query. A request for a single
+//! row gets none: the row is read first, and then shown or hidden.
+//!
+//! Invariant: a caller sees the union of what its permissions show, so a further one never takes anything away.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::uri::{PathAndQuery, Uri};
 use http::{StatusCode, request};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use phalanx_auth::{Caller, Match, Need, Scope};
-use phalanx_projection::{
-    ColumnFilter, GRANTED_PREFIX, Lag, LinkGrants, RowFilter, ViewError, named_links,
-};
+use percent_encoding::percent_decode_str;
+use phalanx_auth::{Caller, Match, Need};
+use phalanx_projection::{ColumnFilter, Lag, LinkGrants, RowFilter, ViewError, named_links};
 use serde_json::Value;
 
 use super::{caller, check, claims};
-use crate::api::app::App;
-use crate::api::sse::is_polyfill_parameter;
+use crate::api::app::{App, Served};
 use crate::request::query;
 use crate::response::Answered;
 use crate::response::problem::Problem;
@@ -27,7 +25,7 @@ use crate::routes::{Permission, Rules};
 /// Adds a row filter to the request of a caller who may not read all rows of `view`.
 ///
 /// # Errors
-/// 403 when the caller may read no rows, or asks for those of somebody else.
+/// 403 when the caller may read no rows, or asks for rows that none of its permissions can show.
 pub(super) fn restrict(
     app: &App,
     caller: &Caller,
@@ -35,69 +33,62 @@ pub(super) fn restrict(
     view: &str,
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
-    let require_all_rows = || check(app, caller, Need::View(view));
-    let granted = caller.row_filters(view);
+    let need = Need::View(view);
+    let granted = granted(app, caller, view);
     if granted.is_empty() {
-        return require_all_rows();
+        return check(app, caller, need);
     }
     if permission == Permission::ViewRow {
-        return claims::require_read(caller, Need::View(view));
+        return claims::require_read(caller, need);
     }
-    let sent = parts.uri.query().unwrap_or_default().to_owned();
-    let pairs = query::pairs(Some(&sent))?;
-    let scope_of = |name: &str| granted.iter().find(|(column, _)| *column == name);
-    let is_named = pairs.iter().any(|(name, _)| scope_of(name).is_some());
-    let own = pairs.iter().find_map(|(name, value)| {
-        let (column, scope) = scope_of(name)?;
-        scope.contains(value).then_some((*column, &**value))
-    });
-    if is_named && own.is_none() {
-        let columns: Vec<&str> = granted.iter().map(|(column, _)| *column).collect();
-        let columns = columns.join("` or `");
-        let hint = format!("or set the filter `{columns}` to a value that the caller may read");
-        return require_all_rows().map_err(|problem| Box::new(problem.and(&hint)));
+    let (served, sent) = (
+        app.served(),
+        parts.uri.query().unwrap_or_default().to_owned(),
+    );
+    // The query's `COLUMN=VALUE` for each column of a permission, with whether that permission has the value.
+    let mut asked = Vec::new();
+    for (name, text) in query::pairs(Some(&sent))? {
+        if let Some(filter) = granted.iter().find(|it| it.column == name) {
+            let one = column_filter(&served, view, &name, &[Match::Exactly(text.to_string())]);
+            if !one.values.is_empty() {
+                asked.push((one, filter.contains(&text)));
+            }
+        }
     }
-    if own.is_none() {
-        claims::require_read(caller, Need::View(view))?;
-    }
-    let Some((column, value)) = own.or_else(|| only_value(&granted)) else {
-        let columns = granted
-            .iter()
-            .map(|(name, it)| column_filter(app, view, name, it));
-        let filter = RowFilter(columns.collect());
-        parts.extensions.insert(Arc::new(filter));
+    // A query compares no list with `=`, and a change stream only the key. There the row filter does so in its place.
+    let replaces = |one: &ColumnFilter| match permission {
+        Permission::ViewPage => one.is_list,
+        _ => served.view_keys.get(view) != Some(&one.column),
+    };
+    let own = asked
+        .iter()
+        .filter_map(|(one, is_own)| is_own.then_some(one));
+    if let Some(one) = own.max_by_key(|one| replaces(one)) {
+        // One permission shows all that the query asks for, so no further claim is needed.
+        if replaces(one) {
+            let Some(uri) = with_query(&parts.uri, &without(&sent, one)) else {
+                return check(app, caller, need);
+            };
+            parts.uri = uri;
+        }
+        parts
+            .extensions
+            .insert(Arc::new(RowFilter(vec![one.clone()])));
         return Ok(());
-    };
-    // A change stream accepts a query-string filter only on the key column. The column also must not be named like a
-    // parameter that `EventSource` polyfills add, because such parameters may be dropped.
-    let is_key = app
-        .served()
-        .view_keys
-        .get(view)
-        .is_some_and(|key| key == column);
-    let fits_query =
-        permission == Permission::ViewPage || (is_key && !is_polyfill_parameter(column));
-    let fits_query = fits_query && !app.served().is_list(view, column);
-    let rewritten = match (fits_query, is_named) {
-        (true, true) => return Ok(()),
-        (true, false) => {
-            let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
-            // `GRANTED_PREFIX` marks a filter that comes from a permission.
-            let is_marked = permission == Permission::ViewPage;
-            let prefix = if is_marked { GRANTED_PREFIX } else { "" };
-            format!("{prefix}{column}={value}&{sent}")
+    }
+    if caller.may(need) {
+        return Ok(());
+    }
+    match (asked.is_empty(), granted.as_slice()) {
+        (true, _) => claims::require_read(caller, need)?,
+        (false, [ColumnFilter { column, .. }]) => {
+            let hint = format!("or set the filter `{column}` to a value that the caller may read");
+            return check(app, caller, need).map_err(|problem| Box::new(problem.and(&hint)));
         }
-        (false, _) => {
-            let scope = Scope::from_iter([Match::Exactly(value.to_owned())]);
-            let filter = RowFilter(vec![column_filter(app, view, column, &scope)]);
-            parts.extensions.insert(Arc::new(filter));
-            without(&sent, column, value)
-        }
-    };
-    let Some(uri) = with_query(&parts.uri, &rewritten) else {
-        return require_all_rows();
-    };
-    parts.uri = uri;
+        // The value may have been granted a moment ago.
+        (false, _) => claims::require_confirmed(caller, need)?,
+    }
+    parts.extensions.insert(Arc::new(RowFilter(granted)));
     Ok(())
 }
 
@@ -119,56 +110,56 @@ pub(super) fn restrict_links(
             continue;
         }
         claims::require_read(caller, Need::View(target))?;
-        let granted = caller.row_filters(target);
-        let filter = if granted.is_empty() || caller.may(Need::View(target)) {
+        let filter = visible_rows(app, caller, target);
+        if filter.as_ref().is_some_and(|it| it.0.is_empty()) {
             check(app, caller, Need::View(target))?;
-            None
-        } else {
-            let columns = granted
-                .iter()
-                .map(|(name, it)| column_filter(app, target, name, it));
-            Some(RowFilter(columns.collect()))
-        };
+        }
         grants.insert(target.clone(), filter);
     }
     parts.extensions.insert(LinkGrants::Only(grants));
     Ok(())
 }
 
-/// The column and value, if the grants allow exactly one value of one column.
-fn only_value<'a>(granted: &'a [(&'a str, Scope)]) -> Option<(&'a str, &'a str)> {
-    let [(column, scope)] = granted else {
-        return None;
-    };
-    match scope.matches() {
-        [Match::Exactly(value)] => Some((*column, value.as_str())),
-        _ => None,
-    }
+/// One filter for each column that the caller's permissions for `view` name.
+fn granted(app: &App, caller: &Caller, view: &str) -> Vec<ColumnFilter> {
+    let columns = caller.row_filters(view).into_iter();
+    columns
+        .map(|(column, matches)| column_filter(&app.served(), view, column, matches))
+        .collect()
 }
 
-fn column_filter(app: &App, view: &str, column: &str, scope: &Scope) -> ColumnFilter {
+fn column_filter<'a>(
+    served: &Served,
+    view: &str,
+    column: &str,
+    matches: impl IntoIterator<Item = &'a Match>,
+) -> ColumnFilter {
     let (mut values, mut prefixes) = (Vec::new(), Vec::new());
-    for part in scope.matches() {
+    for part in matches {
         match part {
             Match::Any => prefixes.push(String::new()),
             Match::Exactly(value) => values.push(value.clone()),
             Match::Prefix(prefix) => prefixes.push(prefix.clone()),
         }
     }
-    ColumnFilter {
+    let filter = ColumnFilter {
         column: column.to_owned(),
         values,
         prefixes,
-        is_list: app.served().is_list(view, column),
+        is_list: served.is_list(view, column),
+    };
+    match served.view(view).and_then(|it| it.tables.first()) {
+        Some(table) => filter.fitted_to(table),
+        None => filter,
     }
 }
 
-/// Removes `column=value` from a query, in any percent-encoding.
-fn without(sent: &str, column: &str, value: &str) -> String {
+/// Removes from a query the `COLUMN=VALUE` that `filter` stands for, in any percent-encoding.
+fn without(sent: &str, filter: &ColumnFilter) -> String {
     let mut kept: Vec<&str> = sent.split('&').collect();
     kept.retain(|pair| {
         let decoded = query::pairs(Some(*pair)).unwrap_or_default();
-        !decoded.iter().any(|it| it.0 == column && it.1 == value)
+        !(decoded.iter()).any(|(name, value)| *name == filter.column && filter.contains(value))
     });
     kept.join("&")
 }
@@ -182,11 +173,7 @@ fn with_query(uri: &Uri, query: &str) -> Option<Uri> {
 
 /// The filter for the rows that the caller may read, or `None` if the caller may read them all.
 pub(crate) fn visible_rows(app: &App, caller: &Caller, view: &str) -> Option<RowFilter> {
-    let granted = caller.row_filters(view);
-    let columns = granted
-        .iter()
-        .map(|(name, it)| column_filter(app, view, name, it));
-    (!caller.may(Need::View(view))).then(|| RowFilter(columns.collect()))
+    (!caller.may(Need::View(view))).then(|| RowFilter(granted(app, caller, view)))
 }
 
 /// Replaces a row that the caller may not read with a 404.
@@ -201,20 +188,17 @@ pub(crate) fn hide_foreign_row(
     };
     let [view] = rules.parameters(parts.uri.path());
     let view = percent_decode_str(view).decode_utf8_lossy();
-    if caller.may(Need::View(&view)) {
+    let Some(RowFilter(granted)) = visible_rows(app, caller, &view) else {
         return answered;
-    }
+    };
     let reply = match answered {
         Ok(reply) if reply.status() == StatusCode::OK => reply,
         other => return other,
     };
     let row: Value = serde_json::from_slice(reply.body()).unwrap_or_default();
-    let granted = caller.row_filters(&view);
-    let is_granted = |(column, scope): &(&str, Scope)| match &row[*column] {
-        Value::Array(items) if app.served().is_list(&view, column) => {
-            items.iter().any(|item| is_in(scope, item))
-        }
-        value => is_in(scope, value),
+    let is_granted = |filter: &ColumnFilter| match &row[&filter.column] {
+        Value::Array(items) if filter.is_list => items.iter().any(|item| shows(filter, item)),
+        value => shows(filter, value),
     };
     if granted.iter().any(is_granted) {
         return Ok(reply);
@@ -224,19 +208,11 @@ pub(crate) fn hide_foreign_row(
     Err(Box::new(missing.with("lag", row["lag"].clone())))
 }
 
-/// Whether `scope` allows `value`. As in page queries, a prefix matches only strings.
-fn is_in(scope: &Scope, value: &Value) -> bool {
-    let is_value = |text: &str| match value {
-        Value::Number(number) => {
-            (text.parse::<i64>()).is_ok_and(|own| number.as_i64() == Some(own))
-        }
-        Value::Bool(yes) => text.parse::<bool>() == Ok(*yes),
-        _ => false,
-    };
+/// Whether the filter has a value as an answer shows it, which is its canonical text.
+fn shows(filter: &ColumnFilter, value: &Value) -> bool {
     match value {
-        Value::String(text) => scope.contains(text),
-        _ => {
-            (scope.matches().iter()).any(|it| matches!(it, Match::Exactly(text) if is_value(text)))
-        }
+        Value::String(text) => filter.contains(text),
+        Value::Number(_) | Value::Bool(_) => filter.values.contains(&value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => false,
     }
 }
