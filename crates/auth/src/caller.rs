@@ -259,6 +259,14 @@ impl Caller {
         })
     }
 
+    /// Whether one of the caller's `events:` permissions for type `kind` names ids, whatever the others allow.
+    pub fn has_events_by_id(&self, kind: &str) -> bool {
+        let mut grants = self.binding.grants.iter();
+        grants.any(
+            |it| matches!(it, Grant::Events([kinds, ids]) if kinds.contains(kind) && !ids.is_all()),
+        )
+    }
+
     fn ids(&self, kind: &str, parts: fn(&Grant<Scope>) -> Option<&[Scope; 2]>) -> Scope {
         let grants = &self.binding.grants;
         if grants.contains(&Grant::Everything) {

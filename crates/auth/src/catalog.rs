@@ -108,7 +108,7 @@ impl Catalog {
         }
     }
 
-    /// Adds a warning for each permission that matches nothing, lacks a condition or bypasses `present`. Returns all
+    /// Adds a warning for each permission that matches nothing, lacks a condition or is refused for `present`. Returns all
     /// warnings, sorted by their line in the policy file.
     pub(super) fn warnings(
         &self,
@@ -242,8 +242,8 @@ impl Catalog {
         ))
     }
 
-    /// Warns of each type with `present` whose events the grant shows, unless the role's `history:` covers the same
-    /// aggregates, which says that it is meant to see raw data.
+    /// Warns of each type with `present` whose events the grant names, unless the role's `history:` covers the same
+    /// aggregates. Requests for those events are refused.
     fn raw_events(&self, role: &Role, grant: &Grant) -> Vec<String> {
         let Grant::Events([kinds, ids]) = grant else {
             return Vec::new();
@@ -257,11 +257,11 @@ impl Catalog {
                 other => *other == Grant::Everything,
             })
         };
-        let exposed = (self.presented.iter()).filter(|it| kinds.may_be(it) && !has_history(it));
-        let warnings = exposed.map(|kind| {
+        let refused = (self.presented.iter()).filter(|it| kinds.may_be(it) && !has_history(it));
+        let warnings = refused.map(|kind| {
             format!(
-                "`{grant}` shows the role {:?} the data of events of `{kind}`, which its `present` does not filter; \
-                 remove that permission, or add `history:{kind}/{ids}` if the role may see raw data",
+                "`{grant}` gives the role {:?} 403 for the events of `{kind}`, which has `present`; remove that \
+                 permission, or add `history:{kind}/{ids}` if the role may see raw data",
                 role.name
             )
         });

@@ -2,6 +2,8 @@
 //!
 //! Values are compared literally, so `*` and `/` have no special meaning.
 
+use std::fmt;
+
 /// One alternative of a [`Scope`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Match {
@@ -30,6 +32,14 @@ impl Match {
     }
 }
 
+impl fmt::Display for Match {
+    /// Formats the match as a pattern.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (text, is_exact) = self.sort_key();
+        write!(f, "{text}{}", if is_exact { "" } else { "*" })
+    }
+}
+
 /// A union of matches. The default contains nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Scope(Vec<Match>);
@@ -51,6 +61,14 @@ impl Scope {
 
     pub fn contains(&self, text: &str) -> bool {
         self.0.iter().any(|one| one.contains(text))
+    }
+
+    /// Whether the scope contains every text that `other` does.
+    pub fn includes(&self, other: &Match) -> bool {
+        let (text, is_exact) = other.sort_key();
+        let mut candidates =
+            (self.0.iter()).filter(|it| is_exact || !matches!(it, Match::Exactly(_)));
+        candidates.any(|it| it.contains(text))
     }
 
     pub fn is_all(&self) -> bool {

@@ -21,6 +21,8 @@ allow = ["*"]
 allow = ["history:account/{claim:tenant}:*", "events:account/{claim:tenant}:*", "view:accounts?owner={claim:tenant}"]
 [roles.branch]
 allow = ["view:accounts?id={claim:tenant}:*", "events:*/{claim:tenant}:*"]
+[roles.widened]
+allow = ["events:account/{claim:tenant}:*", "events:account"]
 [roles.holder]
 allow = ["history:account/{claim:accounts}", "history:account/beta:*", "view:accounts?id={claim:accounts}", "view:accounts?owner=public"]
 [roles.customer]
@@ -52,6 +54,7 @@ fn write_policy(directory: &Path) -> PathBuf {
             r#"accounts = ["fund", "acme", "a/b", "none"]"#,
         ),
         ("acme", "customer", ""),
+        ("wim", "widened", r#"tenant = "acme""#),
     ];
     let tokens = tokens
         .map(|(name, role, claims)| format!("{}claims = {{ {claims} }}\n", block(name, role)));
@@ -207,6 +210,7 @@ fn an_export_has_only_the_callers_events_and_no_totals() {
     assert_eq!(export("ann", "?aggregate_type=account"), own[..2]);
     assert_eq!(export("bea", ""), own);
     assert_eq!(export("bea", "?aggregate_type=order"), own[2..]);
+    assert_eq!(export("wim", "").len(), ACCOUNTS.len());
     assert_eq!(export("root", "").len(), ACCOUNTS.len() + 2);
 }
 

@@ -150,7 +150,7 @@ fn is_allowed(role: &str, marker: &str, template: &str) -> bool {
         ("operator", HIDDEN_IN_FAILURE) => {
             is_documented("operate", template) && template.contains("/dead-letters")
         }
-        ("feed" | SEARCHER, HIDDEN | FOREIGN) => is_documented("events:", template),
+        ("feed" | SEARCHER, FOREIGN) => is_documented("events:", template),
         ("auditor", HIDDEN | FOREIGN) => is_documented("history:", template),
         ("deployer", _) => is_documented("deploy:", template),
         _ => false,
@@ -177,7 +177,7 @@ impl Sweep {
         let document = succeed(self.address, Request::get("/openapi.json")).json();
         self.controls.extend([
             ("auditor", HIDDEN, "readHistory"),
-            ("feed", HIDDEN, "followEvents"),
+            ("feed", FOREIGN, "followEvents"),
             ("service", FOREIGN, "watchState"),
             ("operator", FOREIGN_IN_FAILURE, "sendCommand"),
         ]);

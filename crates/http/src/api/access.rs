@@ -12,6 +12,7 @@ pub(crate) mod event_data;
 pub(crate) mod failures;
 mod ids;
 pub(crate) mod limits;
+pub(crate) mod raw_events;
 mod rows;
 pub(crate) mod schedules;
 pub(crate) mod tickets;
@@ -421,6 +422,7 @@ pub(crate) fn until_revoked(
     };
     let is_download = response.extensions().get::<Download>().is_some();
     response.map(|body| {
+        let body = raw_events::guard(app, caller, parts, body);
         let body = claims::watch::guard(app, parts, body, is_download);
         let mut pieces = body.into_data_stream().take_until(Box::pin(revoked));
         Body::from_stream(poll_fn(move |context| {

@@ -20,7 +20,7 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::omitted::{Omitted, OmittedCounter};
-use super::access::EventFilter;
+use super::access::{EventFilter, raw_events};
 use super::aggregates::history::put_event;
 use super::app::App;
 use super::effects;
@@ -191,6 +191,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
         }
         // Get the types again, because a module may have been deployed during the read.
         newer_types = app.router.current_types();
+        raw_events::require(&app, &head)?;
         exporter.types = &newer_types;
         for record in records.iter().filter(|r| r.first_position <= until) {
             omitted.count(record);

@@ -198,9 +198,9 @@ fn a_plan_has_only_the_warnings_that_the_policy_gains() {
     found.retain(|it| it.contains("policy"));
     assert_only(&found, "no column `name` of `people`");
 
-    let raw = r#"`events:employee` shows the role "feed" the data of events of `employee`"#;
+    let raw = r#"`events:employee` gives the role "feed" 403 for the events of `employee`"#;
     let doctor = || firm.site.ok(&by("root", Request::get("/v1/doctor")));
-    let is_named = |report: Value| report.to_string().contains("`events:employee` shows");
+    let is_named = |report: Value| report.to_string().contains("`events:employee` gives");
     assert!(!is_named(doctor()));
     assert_only(&warnings(&firm.deploy("", "").json()), raw);
     assert!(is_named(doctor()));

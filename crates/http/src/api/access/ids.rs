@@ -7,9 +7,9 @@ use http::request;
 use phalanx_actors::names::StreamName;
 use phalanx_auth::{Caller, Need, Scope};
 
+use super::raw_events::Wanted;
 use super::{caller, check, claims};
 use crate::api::app::App;
-use crate::request::query;
 use crate::response::problem::Problem;
 
 /// Authorizes a request for events.
@@ -25,19 +25,13 @@ pub(super) fn check_events(
     caller: &Caller,
     parts: &request::Parts,
 ) -> Result<(), Box<Problem>> {
-    let is_narrowed = |name: &str| {
-        let ids = caller.event_ids(name);
-        !ids.is_empty() && !ids.is_all()
-    };
-    let pairs = query::pairs(parts.uri.query())?;
-    let lists = pairs.iter().filter(|(name, _)| name == "aggregate_type");
-    let types = lists.flat_map(|(_, list)| list.split(',')).map(str::trim);
-    let mut types = types.filter(|name| !name.is_empty()).peekable();
-    if types.peek().is_some() {
-        for name in types.clone() {
+    let is_narrowed = |name: &str| caller.has_events_by_id(name);
+    let Wanted { types, .. } = Wanted::of(parts)?;
+    if !types.is_empty() {
+        for name in &types {
             claims::require_read(caller, Need::Events(Some(name)))?;
         }
-        let mut others = types.filter(|name| !is_narrowed(name));
+        let mut others = types.iter().filter(|name| !is_narrowed(name));
         return others.try_for_each(|name| check(app, caller, Need::Events(Some(name))));
     }
     claims::require_read(caller, Need::Events(None))?;

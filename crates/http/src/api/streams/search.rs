@@ -97,7 +97,11 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
         query::parse(Some(&parameters), names)?;
     let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
     let need = Need::Events(scope.aggregate_type);
-    access::claims::decide(&app, &head, |head| access::require(&app, head, need)).await?;
+    access::claims::decide(&app, &head, |head| {
+        access::require(&app, head, need)?;
+        access::raw_events::require(&app, head)
+    })
+    .await?;
     let limit = scan::limit(limit.as_deref())?;
     let name = scan::non_blank(name.as_deref());
     let correlation = scan::non_blank(correlation.as_deref());
