@@ -37,6 +37,11 @@ pub enum Denial {
         name: String,
         expected: &'static str,
     },
+    #[error(
+        "the token's subject is also the name of an API token; give its issuer a `principal_prefix`, which may be \"\" \
+         if equal names are the same caller"
+    )]
+    NameOfApiToken,
     #[error(transparent)]
     TooManyValues(#[from] TooManyValues),
     #[error("this node does not have the token's key, and cannot fetch the keys of its issuer")]

@@ -25,6 +25,8 @@ const EXPECTED_TIMESTAMP: &str = "a number of seconds since 1970";
 /// The contents of a verified token.
 pub(super) struct Verified {
     pub(super) principal: String,
+    /// Whether the issuer names a `principal_prefix`, and so has said whose names its users may share.
+    pub(super) has_prefix: bool,
     pub(super) roles: Vec<String>,
     /// The name of the roles claim, if the token lacks that claim and the issuer has no default roles.
     pub(super) missing_roles_claim: Option<String>,
@@ -144,6 +146,7 @@ fn interpret(claims: Value, settings: &IssuerSettings, key: Weak<Key>) -> Result
     let claimed = claims::find(&claims, roles_claim);
     let lacks_roles = claimed.is_none() && settings.default_roles.is_empty();
     Ok(Verified {
+        has_prefix: settings.principal_prefix.is_some(),
         principal: principal(&claims, settings)?,
         roles: roles(claimed, settings),
         missing_roles_claim: lacks_roles.then(|| roles_claim.to_owned()),
@@ -160,7 +163,7 @@ fn principal(claims: &Value, settings: &IssuerSettings) -> Result<String, Denial
         Value::Number(number) if !number.is_f64() => number.to_string(),
         _ => String::new(),
     };
-    let principal = format!("{}{subject}", settings.principal_prefix);
+    let principal = format!("{}{subject}", settings.prefix());
     if subject.is_empty() || !is_valid_principal(&principal) {
         let expected =
             "a string of 1 to 255 bytes (including the prefix) without control characters";

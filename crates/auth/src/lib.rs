@@ -232,6 +232,10 @@ impl Authenticator {
     async fn verify(&self, token: &str, digest: Digest) -> Result<Arc<Caller>, Denial> {
         let verified = jwt::verify(token, &self.issuers).await?;
         let snapshot = self.snapshot();
+        let mut tokens = snapshot.policy.tokens.iter();
+        if !verified.has_prefix && tokens.any(|it| it.name == verified.principal) {
+            return Err(Denial::NameOfApiToken);
+        }
         let roles = snapshot.policy.roles_named(&verified.roles);
         let claims = named_claims(&roles, &verified.claims);
         let usage = self.usages.of(&verified.principal);

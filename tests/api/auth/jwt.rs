@@ -45,7 +45,7 @@ fn an_issuers_tokens_are_verified_through_outages_and_key_rotation() {
     let Some(jwts) = make_jwts("JWTs of an issuer", &url) else {
         return;
     };
-    let block = format!("[{{url = '{url}/', audience = 'phalanx'}}]");
+    let block = format!("[{{url = '{url}/', audience = 'phalanx', principal_prefix = ''}}]");
     let secured = Secured::with(|setup| setup.set("AUTH__ISSUERS", block));
     let rsa = &jwts["accepted"]["RS256"];
 

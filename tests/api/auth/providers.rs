@@ -26,8 +26,13 @@ fn issuer(url: &str, keys: &str) -> String {
     format!("[[auth.issuers]]\nurl = {url:?}\naudience = \"phalanx\"\n{keys}\n")
 }
 
+/// A node with these issuers. A block without a `principal_prefix` gets the empty one.
 fn trusting(blocks: &[String]) -> Secured {
-    Secured::with(|setup| setup.with_config(&blocks.concat()))
+    let prefixed = |block: &String| match block.contains("principal_prefix") {
+        true => block.clone(),
+        false => format!("{block}principal_prefix = ''\n"),
+    };
+    Secured::with(|setup| setup.with_config(&blocks.iter().map(prefixed).collect::<String>()))
 }
 
 /// Ada's JWT claims, merged with `changes`. A null removes a claim.

@@ -162,3 +162,17 @@ fn a_missing_permission_has_its_challenge() {
     assert_problem(&answer, 403, "forbidden");
     assert_eq!(answer.header("WWW-Authenticate"), None);
 }
+
+#[test]
+fn a_subject_shares_the_name_of_an_api_token_only_if_its_issuer_says_so() {
+    let (signer, directory) = (Signer::new("k"), temp_dir());
+    let file = directory.path().join("jwks.json");
+    fs::write(&file, signer.key_set().to_string()).unwrap();
+    let block = issuer("own", &format!("jwks_file = {file:?}"));
+    let jwt = |subject: &str| signer.sign(&ada("own", &json!({"sub": subject})));
+    let secured = Secured::with(|setup| setup.with_config(&block));
+    assert_refused(&secured, &jwt("billing"), "`principal_prefix`");
+    assert_eq!(caller(&secured, &jwt("bob"))[0], "bob");
+    let shared = trusting(&[block + "principal_prefix = ''\n"]);
+    assert_eq!(caller(&shared, &jwt("billing"))[0], "billing");
+}

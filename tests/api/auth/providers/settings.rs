@@ -105,3 +105,40 @@ fn a_mistake_in_a_block_is_named() {
         assert!(!said.contains("hunter2"), "{said}");
     }
 }
+
+#[test]
+fn several_issuers_must_each_name_a_prefix() {
+    let directory = temp_dir();
+    write_policy(directory.path());
+    let run = |command: &[&str], blocks: [(&str, &str); 2]| {
+        let blocks = blocks.map(|(url, keys)| issuer(url, keys)).concat();
+        let settings = format!("[auth]\npolicy_file = 'policy.toml'\n{blocks}");
+        fs::write(directory.path().join("node.toml"), settings).unwrap();
+        outcome(phalanx(directory.path()).args(command).arg("node.toml"))
+    };
+    let (own, partner) = ("http://127.0.0.1:9/own", "http://127.0.0.1:9/partner");
+    let (empty, prefixed) = ("principal_prefix = ''", "principal_prefix = 'partner.'");
+    for command in [&["check-config"][..], &["serve", "--config"]] {
+        let (code, _, said) = run(command, [(own, ""), (partner, prefixed)]);
+        assert_eq!(code, 2, "{said}");
+        assert!(
+            said.contains("`auth.issuers[0].principal_prefix` must be set"),
+            "{said}"
+        );
+        assert!(said.contains(r#"`principal_prefix = ""` keeps"#), "{said}");
+        assert!(!said.contains("issuers[1]"), "{said}");
+    }
+    for blocks in [
+        [(own, empty), (partner, prefixed)],
+        [(own, empty), (partner, empty)],
+        [(own, ""), (own, "audience_claim = 'client_id'")],
+    ] {
+        let (code, printed, said) = run(&["check-config"], blocks);
+        assert_eq!(code, 0, "{said}");
+        // What it prints is valid too.
+        fs::write(directory.path().join("printed.toml"), printed).unwrap();
+        let (code, _, said) =
+            outcome(phalanx(directory.path()).args(["check-config", "printed.toml"]));
+        assert_eq!(code, 0, "{said}");
+    }
+}

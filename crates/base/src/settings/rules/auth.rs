@@ -22,6 +22,17 @@ pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
         found.push(Violation::new(&["auth.issuers", "auth.policy_file"], rule));
     }
     for (index, issuer) in auth.issuers.iter().enumerate() {
+        let has_others = auth.issuers.iter().any(|it| it.name() != issuer.name());
+        if has_others && issuer.principal_prefix.is_none() {
+            let key = format!("auth.issuers[{index}].principal_prefix");
+            let rule = format!(
+                "`{key}` must be set, because equal subjects of several issuers would be one principal. Add a line \
+                 such as `principal_prefix = \"partner.\"` to the block of {}; `principal_prefix = \"\"` keeps the \
+                 names that its users have now",
+                issuer.name()
+            );
+            found.push(Violation::new(&[&key, "auth.issuers"], rule));
+        }
         for (name, _, rule) in issuer_rules(issuer).into_iter().filter(|rule| !rule.1) {
             let key = format!("auth.issuers[{index}].{name}");
             found.push(Violation::new(&[&key], format!("`{key}` {rule}")));

@@ -51,8 +51,9 @@ pub struct IssuerSettings {
     pub principal_claim: String,
     /// Prepended to the value of `principal_claim`, to keep different issuers' subjects apart.
     ///
-    /// Default "".
-    pub principal_prefix: String,
+    /// Default `None`: no prefix. Required if there are several issuers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub principal_prefix: Option<String>,
     /// The claim that lists the caller's roles; dots select nested objects.
     ///
     /// Default `roles`.
@@ -108,6 +109,11 @@ impl IssuerSettings {
     }
 
     #[doc(hidden)]
+    pub fn prefix(&self) -> &str {
+        self.principal_prefix.as_deref().unwrap_or_default()
+    }
+
+    #[doc(hidden)]
     pub fn proxy_url(&self) -> Option<String> {
         match self.proxy.trim() {
             "" => None,
@@ -129,6 +135,7 @@ impl IssuerSettings {
     /// An example issuer, from which the valid setting keys are derived. Every list has an element.
     pub(crate) fn example() -> Self {
         Self {
+            principal_prefix: Some(String::new()),
             allowed_roles: Some(vec![String::new()]),
             default_roles: vec![String::new()],
             ..Self::default()
@@ -143,7 +150,7 @@ impl Default for IssuerSettings {
             audience: String::new(),
             audience_claim: "aud".to_owned(),
             principal_claim: "sub".to_owned(),
-            principal_prefix: String::new(),
+            principal_prefix: None,
             roles_claim: "roles".to_owned(),
             split_roles: true,
             allowed_roles: None,

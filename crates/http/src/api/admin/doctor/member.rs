@@ -150,7 +150,7 @@ fn of_settings(settings: &Settings) -> Vec<Finding> {
 fn auth_digest(auth: &AuthSettings) -> Digest {
     let meaning = |it: &IssuerSettings| {
         let tokens = json!([it.name(), it.jwks_url, it.audience, it.audience_claim]);
-        let principal = json!([it.principal_claim, it.principal_prefix]);
+        let principal = json!([it.principal_claim, it.prefix()]);
         let roles = json!([
             it.roles_claim,
             it.split_roles,
