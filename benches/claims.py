@@ -50,7 +50,8 @@ def configure(directory: Path) -> None:
     keys, policy = directory / "keys.json", directory / "policy.toml"
     keys.write_text(json.dumps({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": encode(public)}]}))
     own = example("toml").split("[roles.person]")[1].replace("claim:teams", "claim:own")
-    policy.write_text(f"{example('toml')}[roles.own]{own}[roles.admin]\nallow = ['*']\n")
+    overlap = "allow_overlaps = [['{claim:teams}!*', '{claim:own}!*']]\n"
+    policy.write_text(f"{overlap}{example('toml')}[roles.own]{own}[roles.admin]\nallow = ['*']\n")
     os.environ["PHALANX__AUTH__POLICY_FILE"] = str(policy)
     os.environ["PHALANX__AUTH__ISSUERS"] = f"[{{url = '{ISSUER}', audience = 'phalanx', jwks_file = '{keys}'}}]"
 

@@ -37,6 +37,7 @@ use serde_json::json;
 const SOON: Duration = Duration::from_secs(60);
 
 const ROLES: &str = r#"
+schedule = true
 [roles.admin]
 allow = ["*"]
 [roles.nothing]

@@ -8,9 +8,9 @@ use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
 use phalanx_base::claim_source::ClaimSource;
 use serde_json::Value;
 
-use super::fields;
 use super::permission::{Condition, Grant};
 use super::policy::{Policy, Role};
+use super::{fields, overlap};
 
 type Names = BTreeMap<&'static str, Vec<String>>;
 
@@ -125,6 +125,8 @@ impl Catalog {
                 warnings.extend(found.map(|warning| (*line, warning)));
             }
         }
+        let overlaps = overlap::find(policy).into_iter();
+        warnings.extend(overlaps.map(|it| (it.line, it.description)));
         for (line, claim) in policy.claims.values() {
             warnings.extend(self.claim_warning(claim).map(|warning| (*line, warning)));
         }

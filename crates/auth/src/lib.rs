@@ -112,7 +112,6 @@ pub struct PolicyReview {
     /// The policy file's hash, used to check that all members have the same policy.
     pub digest: [u8; 32],
     pub warnings: Vec<String>,
-    pub overlaps: Vec<String>,
 }
 
 /// One version of the policy, with the callers that were derived from it.
@@ -319,9 +318,7 @@ impl Authenticator {
     pub fn warnings(&self, catalog: &Catalog) -> Vec<String> {
         let snapshot = self.snapshot();
         let policy = &snapshot.policy;
-        let mut warnings = self.warnings_with(catalog, policy, policy.warnings.clone());
-        warnings.extend(overlap::find(policy));
-        warnings
+        self.warnings_with(catalog, policy, policy.warnings.clone())
     }
 
     /// Summarizes the policy for someone who cannot read its file. Warnings about API tokens are not spelled out,
@@ -342,7 +339,6 @@ impl Authenticator {
         PolicyReview {
             digest: policy.digest,
             warnings,
-            overlaps: overlap::find(policy),
         }
     }
 

@@ -1,10 +1,31 @@
 //! Finds policy patterns that can give different callers the same ids or rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::pattern::Pattern;
 use super::permission::Grant;
 use super::policy::Policy;
+
+/// Two patterns as text, in order.
+pub(super) type Pair = [String; 2];
+
+/// A pair of patterns that overlap, and that the policy does not list in `allow_overlaps`.
+#[derive(Debug)]
+pub(super) struct Overlap {
+    pair: Pair,
+    /// The line of one of the permissions.
+    pub(super) line: usize,
+    pub(super) description: String,
+    /// False if each pattern is one whole placeholder. Such values share a space on purpose, as an owner that is either
+    /// a user or a team.
+    is_mistake: bool,
+}
+
+pub(super) fn pair(patterns: [&Pattern; 2]) -> Pair {
+    let mut pair = patterns.map(Pattern::to_string);
+    pair.sort();
+    pair
+}
 
 /// What a pattern selects from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,24 +89,31 @@ fn with_view_names(policy: &Policy, pattern: &Pattern) -> String {
         })
 }
 
-/// One warning per pair of overlapping patterns, naming the first permissions that use them.
-pub(super) fn find(policy: &Policy) -> Vec<String> {
+/// One overlap per pair of patterns, naming the first permissions that use them.
+pub(super) fn find(policy: &Policy) -> Vec<Overlap> {
     let mut earlier: Vec<(Selector<'_>, String)> = Vec::new();
-    let mut found: BTreeMap<[String; 2], String> = BTreeMap::new();
+    let mut found: BTreeMap<Pair, Overlap> = BTreeMap::new();
     for role in policy.roles.values() {
-        for grant in &role.grants {
+        for (grant, line) in role.grants.iter().zip(&role.lines) {
             let Some(own) = Selector::of(grant) else {
                 continue;
             };
             let place = format!("`{grant}` of the role {:?}", role.name);
             for (other, other_place) in earlier.iter().filter(|(it, _)| it.overlaps(&own)) {
-                if with_view_names(policy, own.pattern) == with_view_names(policy, other.pattern) {
+                let pair = pair([own.pattern, other.pattern]);
+                if policy.allowed_overlaps.contains(&pair)
+                    || with_view_names(policy, own.pattern)
+                        == with_view_names(policy, other.pattern)
+                {
                     continue;
                 }
-                let mut pair = [own.pattern, other.pattern].map(Pattern::to_string);
-                pair.sort();
-                found.entry(pair).or_insert_with(|| {
-                    format!("{other_place} and {place} can give different callers access to the same data")
+                found.entry(pair.clone()).or_insert_with(|| Overlap {
+                    pair,
+                    line: *line,
+                    description: format!(
+                        "{other_place} and {place} can give different callers access to the same data"
+                    ),
+                    is_mistake: !(own.pattern.is_one_placeholder() && other.pattern.is_one_placeholder()),
                 });
             }
             if earlier.iter().all(|(it, _)| *it != own) {
@@ -96,9 +124,36 @@ pub(super) fn find(policy: &Policy) -> Vec<String> {
     found.into_values().collect()
 }
 
+/// The overlaps for which the policy is refused, by line. The last one has the remedy for all.
+pub(super) fn mistakes(policy: &Policy) -> Vec<(usize, String)> {
+    let mut pairs: BTreeSet<Pair> = policy.allowed_overlaps.clone();
+    let mut mistakes = Vec::new();
+    for overlap in find(policy).into_iter().filter(|it| it.is_mistake) {
+        pairs.insert(overlap.pair);
+        mistakes.push((overlap.line, overlap.description));
+    }
+    if let Some((_, last)) = mistakes.iter_mut().max() {
+        last.push_str(&format!(
+            "; give each pattern a prefix of its own, as in `u-{{subject}}` and `t-{{claim:tenant}}!*`. If the overlap is \
+             meant, or no caller can choose such a name, put this line above the policy's first section: \
+             allow_overlaps = {}",
+            serde_json::json!(pairs)
+        ));
+    }
+    mistakes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// How many overlaps a policy is refused for, or else warned of.
+    fn count(text: &str) -> usize {
+        match Policy::parse("policy.toml".as_ref(), text) {
+            Ok(policy) => find(&policy).len(),
+            Err(error) => error.to_string().matches("to the same data").count(),
+        }
+    }
 
     #[test]
     fn claims_of_one_view_do_not_overlap_in_the_same_form() {
@@ -109,8 +164,7 @@ mod tests {
                 [roles.r]
                 allow = ['read:a/{{claim:teams}}!*', 'erase:a/{{claim:owned}}{rest}']"
             );
-            let policy = Policy::parse("policy.toml".as_ref(), &text).unwrap();
-            assert_eq!(find(&policy).len(), overlaps, "{text}");
+            assert_eq!(count(&text), overlaps, "{text}");
         }
     }
 
@@ -140,8 +194,7 @@ mod tests {
         ] {
             for allow in [[a, b], [b, a]] {
                 let text = format!("[roles.r]\nallow = {allow:?}");
-                let policy = Policy::parse("policy.toml".as_ref(), &text).unwrap();
-                assert_eq!(find(&policy).len(), usize::from(overlap), "{allow:?}");
+                assert_eq!(count(&text), usize::from(overlap), "{allow:?}");
             }
         }
     }

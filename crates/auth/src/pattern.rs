@@ -243,6 +243,10 @@ impl Pattern {
         !self.is_prefix && self.claim_names().next().is_none()
     }
 
+    pub(super) fn is_one_placeholder(&self) -> bool {
+        matches!(self.pieces.as_slice(), [Piece::Subject | Piece::Claim(_)])
+    }
+
     pub(super) fn is_one_claim(&self) -> bool {
         matches!(self.pieces.as_slice(), [Piece::Claim(_)])
     }

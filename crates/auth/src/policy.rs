@@ -18,7 +18,8 @@ use serde_json::json;
 use toml_edit::{Document, Item, TableLike, Value};
 
 use super::caller::{Binding, is_valid_principal};
-use super::pattern::{BindError, Claims, Pattern};
+use super::overlap::{self, Pair};
+use super::pattern::{BindError, Claims, PartKind, Pattern};
 use super::permission::Grant;
 
 /// The token whose hash was published in the 0.2.0 manual's example policy. It is never accepted.
@@ -124,6 +125,8 @@ pub struct Policy {
     /// The claims that are read from views, keyed by name, each with its line number in the policy file.
     pub(super) claims: BTreeMap<String, (usize, Arc<ClaimSource>)>,
     pub(super) tokens: Vec<Token>,
+    /// The pairs of patterns that are meant to overlap.
+    pub(super) allowed_overlaps: BTreeSet<Pair>,
     /// Warnings about tokens, by line.
     pub(super) warnings: Vec<(usize, String)>,
     /// The policy file's hash, used to check that all members have the same policy.
@@ -187,11 +190,13 @@ impl Policy {
                 roles: BTreeMap::new(),
                 claims: BTreeMap::new(),
                 tokens: Vec::new(),
+                allowed_overlaps: BTreeSet::new(),
                 warnings: Vec::new(),
                 digest: digest(text.as_bytes()),
             },
         };
         reader.document();
+        reader.mistakes.extend(overlap::mistakes(&reader.policy));
         if reader.mistakes.is_empty() {
             return Ok(reader.policy);
         }
@@ -261,8 +266,17 @@ impl Reader<'_> {
             Err(error) => return self.refuse(error.span(), error.message().replace('\n', ", ")),
         };
         let root = document.as_table();
-        self.known_keys(root, &["roles", "tokens", "claims", "schedule"]);
-        let may_schedule = self.schedule(root).unwrap_or(true);
+        self.known_keys(
+            root,
+            &["roles", "tokens", "claims", "schedule", "allow_overlaps"],
+        );
+        let may_schedule = self.schedule(root).unwrap_or(false);
+        let allowed_overlaps = self.value(
+            root.get("allow_overlaps"),
+            "`allow_overlaps` must list pairs of patterns, as in [[\"{subject}\", \"{claim:tenant}!*\"]]",
+            |pairs| pairs.as_array()?.iter().map(read_pair).collect(),
+        );
+        self.policy.allowed_overlaps = allowed_overlaps.unwrap_or_default();
         if let Some(claims) = self.value(root.get("claims"), CLAIM_FORM, Item::as_table_like) {
             claims
                 .iter()
@@ -491,6 +505,13 @@ impl Reader<'_> {
         }
         parsed
     }
+}
+
+fn read_pair(pair: &Value) -> Option<Pair> {
+    let pattern = |text: &Value| Pattern::parse(text.as_str()?, PartKind::Value).ok();
+    let patterns: Option<Vec<Pattern>> = pair.as_array()?.iter().map(pattern).collect();
+    let patterns: [Pattern; 2] = patterns?.try_into().ok()?;
+    Some(overlap::pair(patterns.each_ref()))
 }
 
 fn read_claims(item: &Item) -> Option<Claims> {

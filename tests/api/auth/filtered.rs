@@ -15,6 +15,7 @@ use super::{block, by, open_account, token};
 use crate::cases::assert_problem;
 
 const ROLES: &str = r#"
+allow_overlaps = [["{subject}", "{claim:tenant}:*"]]
 [roles.admin]
 allow = ["*"]
 [roles.tenant]

@@ -22,10 +22,10 @@ fn example(heading: &str) -> &'static str {
     rest.split_once("```").unwrap().0
 }
 
-/// Adds the administrator `root` to a policy.
+/// Adds the administrator `root` to a policy, and lets all roles schedule.
 fn with_root(policy: &str) -> String {
     let root = block("root", "admin");
-    format!("[roles.admin]\nallow = [\"*\"]\n{root}{policy}")
+    format!("schedule = true\n{policy}\n[roles.admin]\nallow = [\"*\"]\n{root}")
 }
 
 fn start_with(policy: &str, settings: &str) -> Secured {

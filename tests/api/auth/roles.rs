@@ -5,7 +5,7 @@ use harness::http::Request;
 use harness::sse::Stream;
 use serde_json::json;
 
-use super::{Secured, by, ids, token};
+use super::{Secured, block, by, ids, token};
 use crate::cases::assert_problem;
 
 #[test]
@@ -224,4 +224,30 @@ fn the_state_in_a_reply_needs_the_permission_to_read() {
     // The refused command has stored nothing.
     let reply = secured.send("till-1", with_state()).json();
     assert_eq!(reply["state"]["balance_cents"], 6);
+}
+
+#[test]
+fn only_a_role_that_says_so_may_schedule() {
+    let roles = "[roles.admin]\nallow = ['*']\n[roles.planner]\nallow = ['command:account/*/Deposit']\nschedule = true\n";
+    let policy = [roles, &block("root", "admin"), &block("pia", "planner")].concat();
+    let secured = Secured::with_policy(&policy, |setup| setup);
+    let later = |rest: &str| {
+        let target = format!("/v1/aggregates/account/ada/{rest}");
+        Request::post(&target, r#"{"amount_cents":5}"#).key("later")
+    };
+    for when in ["delay=30d", "at=2100-01-01T00:00:00Z"] {
+        let refused = secured.send("root", later(&format!("commands/Deposit?{when}")));
+        assert_problem(&refused, 403, "forbidden");
+        assert!(
+            refused.text().contains("`schedule = true`"),
+            "{}",
+            refused.text()
+        );
+    }
+    assert_eq!(
+        secured
+            .send("pia", later("commands/Deposit?delay=30d"))
+            .status,
+        202
+    );
 }

@@ -10,6 +10,11 @@ use super::{
     User, assert_refused, change, deployment, example, keyed, operate, single, write_policy,
 };
 
+/// The manual's policy, in which every role may schedule.
+fn scheduling() -> String {
+    format!("schedule = true\n{}", example("toml"))
+}
+
 fn later(command: &str, person: &str) -> Request {
     let target = format!("/v1/aggregates/team/red/commands/{command}?delay=1ms");
     keyed(Request::post(
@@ -40,7 +45,7 @@ fn outcome(root: User, schedule: &Value) -> Value {
 
 #[test]
 fn a_removed_member_cannot_return_by_a_schedule() {
-    let (mut fixture, [root, ada, bob]) = single(example("toml"));
+    let (mut fixture, [root, ada, bob]) = single(&scheduling());
     fill(&[root.1]);
     root.ok(&effects("pause"));
     let back = later("Add", "bob");
@@ -50,7 +55,7 @@ fn a_removed_member_cannot_return_by_a_schedule() {
     ada.ok(&change("red", "Remove", "bob"));
 
     // Bob's token is unknown when the schedule runs, as a JWT would be.
-    let file = write_policy(fixture.directory(), example("toml"));
+    let file = write_policy(fixture.directory(), &scheduling());
     let policy = std::fs::read_to_string(&file).unwrap();
     std::fs::write(file, policy.replace("'bob'", "'other'")).unwrap();
     fixture.kill_and_restart();
@@ -65,7 +70,7 @@ fn a_removed_member_cannot_return_by_a_schedule() {
 
 #[test]
 fn a_schedule_waits_while_its_claim_cannot_be_read() {
-    let (fixture, [root, ada, _]) = single(example("toml"));
+    let (fixture, [root, ada, _]) = single(&scheduling());
     fill(&[root.1]);
     root.ok(&effects("pause"));
     let schedule = ada.ok(&later("Add", "x"));
@@ -86,13 +91,13 @@ fn a_schedule_waits_while_its_claim_cannot_be_read() {
 #[test]
 fn only_what_a_role_with_schedule_allows_can_be_scheduled() {
     let rules = format!(
-        "schedule = false\n{}\n[roles.planner]\nschedule = true\nallow = ['command:team/{{claim:teams}}/Add']",
+        "{}\n[roles.planner]\nschedule = true\nallow = ['command:team/{{claim:teams}}/Add']",
         example("toml")
     );
     let (fixture, [root, ada, _]) = single(&rules);
     fill(&[root.1]);
     for user in [root, ada] {
-        assert_refused(&user.send(&later("Add", "x")), 403, "`schedule = false`");
+        assert_refused(&user.send(&later("Add", "x")), 403, "`schedule = true`");
     }
     let file = fixture.directory().join("policy.toml");
     let policy = std::fs::read_to_string(&file).unwrap();
@@ -107,13 +112,13 @@ fn only_what_a_role_with_schedule_allows_can_be_scheduled() {
         Some(ada.send(&later("Add", "x"))).filter(|it| it.status == 202)
     });
     assert_eq!(outcome(ada, &accepted.json()), "done");
-    assert_refused(&ada.send(&later("Remove", "x")), 403, "`schedule = false`");
+    assert_refused(&ada.send(&later("Remove", "x")), 403, "`schedule = true`");
     ada.ok(&change("red", "Remove", "x"));
 }
 
 #[test]
 fn the_doctor_names_an_erasure_whose_sender_has_left() {
-    let rules = example("toml").replace("allow = [", "allow = ['erase:document/{claim:teams}!*',");
+    let rules = scheduling().replace("allow = [", "allow = ['erase:document/{claim:teams}!*',");
     let (_fixture, [root, _, bob]) = single(&rules);
     fill(&[root.1]);
     root.ok(&deployment("m.aggregates.document.erase = () => []"));
@@ -131,7 +136,7 @@ fn the_doctor_names_an_erasure_whose_sender_has_left() {
 
 #[test]
 fn an_api_token_is_checked_with_its_current_roles() {
-    let (mut fixture, [root, ada, _]) = single(example("toml"));
+    let (mut fixture, [root, ada, _]) = single(&scheduling());
     fill(&[root.1]);
     root.ok(&effects("pause"));
     let schedule = ada.ok(&later("Add", "x"));

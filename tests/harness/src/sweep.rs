@@ -53,7 +53,7 @@ const ROLES: [(&str, &[&str]); 7] = [
 
 /// A policy with a token for each role, and for `root`.
 pub fn policy() -> String {
-    let mut policy = String::new();
+    let mut policy = "schedule = true\n".to_owned();
     for (role, allow) in ROLES.into_iter().chain([("root", &["'*'"][..])]) {
         let digest = ring::digest::digest(&ring::digest::SHA256, token(role).as_bytes());
         let hash = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));

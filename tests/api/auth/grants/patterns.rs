@@ -13,6 +13,11 @@ use super::{start, start_with, with_root};
 use crate::cases::assert_problem;
 
 const TENANT: &str = r#"
+allow_overlaps = [
+  ["{claim:tenant}:*", "{claim:org.id}:*"],
+  ["{claim:tenant}:*", "{claim:https://example.com/t}:*"],
+  ["{claim:org.id}:*", "{claim:https://example.com/t}:*"],
+]
 [roles.tenant]
 allow = ["history:account/{claim:tenant}:*", "read:account/{claim:tenant}:*"]
 [roles.nested]

@@ -191,6 +191,7 @@ allow = ["read:account/*"]
 
 #[test]
 fn a_claim_with_the_separator_reaches_no_other_tenant() {
+    let overlap = "allow_overlaps = [['{claim:tenant}!*', '{claim:tenant}:*']]\n";
     let former = "[roles.former]\nallow = [\"history:account/{claim:tenant}:*\"]\n";
     let tokens = [
         member("ada", "tenant", "acme"),
@@ -198,7 +199,7 @@ fn a_claim_with_the_separator_reaches_no_other_tenant() {
         member("mallory", "former", "acme!eu"),
     ];
     let secured = start(&format!(
-        "{}{former}{}",
+        "{overlap}{}{former}{}",
         example("One role for all tenants"),
         tokens.concat()
     ));

@@ -45,9 +45,9 @@ fn the_token_of_the_former_example_admits_nobody_and_guessable_ones_are_warned_o
     let (code, said) = check(&fs::read_to_string(&secured.policy).unwrap());
     assert_eq!(code, 0, "{said}");
     for warning in [
-        r#"policy.toml:7: the token of "till-1" is always refused"#,
-        r#"policy.toml:11: the token of "till-2" is easy to guess"#,
-        r#"policy.toml:15: the token of "ops" is easy to guess"#,
+        r#"policy.toml:2: the token of "till-1" is always refused"#,
+        r#"policy.toml:6: the token of "till-2" is easy to guess"#,
+        r#"policy.toml:10: the token of "ops" is easy to guess"#,
     ] {
         assert!(said.contains(warning), "{said}");
     }
@@ -121,4 +121,54 @@ allow = [
     }
     let (code, said) = check("[roles.a]\nmax_streams = 0\n");
     assert!(code == 2 && said.contains(":2: `max_streams`"), "{said}");
+}
+
+#[test]
+fn patterns_that_overlap_are_a_mistake_unless_the_policy_lists_them() {
+    let roles = r#"[roles.customer]
+allow = ["read:account/{subject}", "history:account/{subject}~*"]
+[roles.tenant]
+allow = ["read:account/{claim:tenant}!*"]
+"#;
+    let (code, said) = check(roles);
+    assert_eq!(code, 2, "{said}");
+    let overlap = r#"policy.toml:4: `read:account/{subject}` of the role "customer" and `read:account/{claim:tenant}!*`"#;
+    assert!(said.contains(overlap), "{said}");
+    let line = said[said.find("allow_overlaps = ").unwrap()..]
+        .lines()
+        .next()
+        .unwrap();
+    assert_eq!(check(&format!("{line}\n{roles}")), (0, String::new()));
+
+    let one = r#"allow_overlaps = [["{subject}", "{claim:tenant}!*"]]"#;
+    let (code, said) = check(&format!("{one}\n{roles}"));
+    assert_eq!(
+        (code, said.matches("the same data").count()),
+        (2, 2),
+        "{said}"
+    );
+    assert!(said.contains(line), "{said}");
+    let (code, said) = check("allow_overlaps = ['{subject}', '{claim:tenant}!*']");
+    assert!(code == 2 && said.contains("pairs of patterns"), "{said}");
+
+    let whole =
+        "roles.r.allow = ['view:accounts?owner={subject}', 'view:accounts?owner={claim:team}']";
+    let (code, said) = check(whole);
+    assert!(code == 0 && said.contains("the same data"), "{said}");
+}
+
+#[test]
+fn the_shipped_policies_are_valid() {
+    for file in [
+        "examples/teams/policy.toml",
+        "examples/guest-list/policy.toml",
+        "src/cli/new/template/policy.toml.in",
+        "src/cli/new/typescript/policy.toml.in",
+    ] {
+        let (code, said) = check(&fs::read_to_string(harness::repository().join(file)).unwrap());
+        assert!(
+            code == 0 && !said.contains("the same data"),
+            "{file}: {said}"
+        );
+    }
 }

@@ -35,7 +35,7 @@ impl Auth {
         let signer = Signer::new("k1");
         let (policy, keys) = (directory.join("policy.toml"), directory.join("jwks.json"));
         let root = block("root", "admin");
-        let text = format!("{roles}\n[roles.admin]\nallow = [\"*\"]\n{root}");
+        let text = format!("schedule = true\n{roles}\n[roles.admin]\nallow = [\"*\"]\n{root}");
         fs::write(&policy, text).unwrap();
         fs::write(&keys, signer.key_set().to_string()).unwrap();
         Self {

@@ -231,7 +231,9 @@ fn only_history_of_the_same_aggregates_spares_events_the_warning() {
             false,
         ),
     ];
-    let mut roles = policy();
+    let overlaps = "allow_overlaps = [['{subject}', '{subject}~*'], ['{subject}', '{claim:t}!*'], \
+        ['{subject}', '{claim:t}!{subject}'], ['{subject}~*', '{claim:t}!*'], ['{subject}~*', '{claim:t}!{subject}']]\n";
+    let mut roles = overlaps.to_owned() + &policy();
     for (index, (allow, _)) in cases.iter().enumerate() {
         roles += &format!("[roles.case-{index}-]\nallow = [{allow}]\n");
     }

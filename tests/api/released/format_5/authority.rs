@@ -29,6 +29,7 @@ export default {
 };"#;
 
 const POLICY: &str = "
+schedule = true
 claims.teams = { view = 'teams', principal = 'members', value = 'id' }
 roles.admin.allow = ['*']
 roles.person.allow = ['command:team/{claim:teams}/*']

@@ -45,8 +45,8 @@ pub(crate) async fn require(
             return Ok(Some(authority));
         }
     }
-    let detail = "the caller may send this request, but not with `at` or `delay`: the policy has `schedule = \
-        false` for its role";
+    let detail = "the caller may send this request, but not with `at` or `delay`: that takes `schedule = true` \
+        in a role of the policy that allows it";
     Err(refuse(app, parts, detail))
 }
 

@@ -114,11 +114,6 @@ pub(super) const POLICY_WARNING: Kind = Kind(
     "policy-warning",
     "Correct the policy. `phalanx check-config` on that member shows the details.",
 );
-pub(super) const PATTERNS_OVERLAP: Kind = Kind(
-    "patterns-overlap",
-    "Use the same id pattern in all roles, or give each pattern its own prefix, as in `u-{subject}` and \
-     `t-{claim:tenant}!*`.",
-);
 pub(super) const SETTINGS_WARNING: Kind = Kind(
     "settings-warning",
     "Correct the setting, and restart the member.",

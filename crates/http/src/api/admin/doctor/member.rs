@@ -117,9 +117,6 @@ async fn examine(app: &App) -> Option<MemberReport> {
     for warning in review.iter().flat_map(|it| &it.warnings) {
         findings.push(finding::POLICY_WARNING.found(warning));
     }
-    for overlap in review.iter().flat_map(|it| &it.overlaps) {
-        findings.push(finding::PATTERNS_OVERLAP.found(overlap));
-    }
     findings.extend(of_leader_zones(app, &doctor.settings.cluster.leader_zones));
     findings.extend(of_calls(app, doctor));
     findings.extend(of_backup(app).await);
