@@ -7,6 +7,7 @@ mod batches;
 #[doc(hidden)]
 pub mod calls;
 mod commands;
+mod converter;
 mod effects;
 mod fences;
 mod formers;
@@ -24,6 +25,8 @@ mod state;
 mod transactions;
 mod trial_presenter;
 
+#[doc(hidden)]
+pub use self::converter::Converter;
 pub(crate) use self::effects::check_targets;
 pub use self::fences::{EventFilter, Fences};
 pub use self::formers::Formers;

@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 use tokio::sync::SemaphorePermit;
 
 use super::batches::Batched;
+use super::converter::Converter;
 use super::effects::{self, Effect};
 use super::request::{Invalid, NewEvent, Request, ScriptContext, ScriptError, read_reply};
 use super::revision::Revisions;
@@ -361,6 +362,16 @@ impl Decider for Scripted {
         checked
             .invalid
             .map_or(Ok(()), |invalid| Err(malformed(invalid.into())))
+    }
+
+    fn converter<'a>(&'a self, name: &'a str) -> Option<Converter<'a>> {
+        let is_standard =
+            self.has_command(name) && !self.0.commands.is_checked_without_engine(name);
+        is_standard.then(|| Converter {
+            code: &self.0.code,
+            kind: Some(self.name()),
+            name,
+        })
     }
 
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError> {

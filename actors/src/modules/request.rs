@@ -219,6 +219,14 @@ pub(super) enum Request<'a> {
         /// `data` is a command that is due to run now.
         now: Option<i64>,
     },
+    /// Passes the body of a command, or without `type` of a transaction, through its schema, and returns some fields.
+    Convert {
+        r#type: Option<&'a str>,
+        name: &'a str,
+        body: &'a RawValue,
+        fields: &'a [&'a str],
+        now: i64,
+    },
     /// Validates the input of an outgoing call.
     Input {
         call: &'a str,
@@ -299,6 +307,7 @@ impl Request<'_> {
                 self,
                 Self::Decide { .. }
                     | Self::Present { .. }
+                    | Self::Convert { .. }
                     | Self::Participants { .. }
                     | Self::Transact { .. }
                     | Self::Receive { .. }

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::batches::Batched;
 use super::commands::{Command, LARGE_STATE_BYTES};
+use super::converter::Converter;
 use super::manifest::TransactionManifest;
 use super::module::{Code, InvalidModule, VariantSchemas, check_rejections, describe_variants};
 use super::names::intern;
@@ -142,6 +143,15 @@ impl TransactionCode {
             Batched::Alone(_turn) => request.send(script),
         };
         self.prepared(types, body, named, layout)
+    }
+
+    pub(crate) fn converter(&self) -> Option<Converter<'_>> {
+        let name = self.description.name;
+        (!self.body.is_checked_without_engine(name)).then(|| Converter {
+            code: &self.code,
+            kind: None,
+            name,
+        })
     }
 
     fn read_body(&self, body: &[u8]) -> Result<Body, Failure> {

@@ -37,7 +37,7 @@ use crate::api::request::{Failure, FailureKind};
 pub use crate::api::transaction::members::InvalidTransaction;
 use crate::format::effects::transactions::name_in;
 use crate::format::record::Record;
-use crate::modules::Scripted;
+use crate::modules::{Converter, Scripted};
 use crate::replay::fold::guarded;
 use crate::replay::history::RecordedEvent;
 use crate::replay::import::StreamImport;
@@ -214,6 +214,13 @@ impl TypeRegistry {
     pub fn check_due_command(&self, kind: &str, command: &str, body: &[u8]) -> Result<(), Failure> {
         let known = self.erased(kind).ok_or_else(|| unknown_type(kind))?;
         known.check_command(command, body, true, true)
+    }
+
+    /// The schema of a module's command, if it may convert values.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn command_converter<'a>(&'a self, kind: &str, command: &'a str) -> Option<Converter<'a>> {
+        self.erased(kind)?.rules.converter(command)
     }
 
     /// Refuses an effect's command or transaction if a field was renamed after the effect was stored. `source` is

@@ -243,6 +243,12 @@ impl Caller {
         names
     }
 
+    /// The fields that any condition of the caller's roles names, also if its claim has not been looked up yet.
+    pub fn condition_fields(&self) -> BTreeSet<&str> {
+        let conditions = self.grants().flat_map(Grant::body_conditions);
+        conditions.map(|it| it.name.as_str()).collect()
+    }
+
     /// The ids of type `kind` whose history the caller may read.
     pub fn history_ids(&self, kind: &str) -> Scope {
         self.ids(kind, |grant| match grant {

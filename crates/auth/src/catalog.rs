@@ -8,7 +8,7 @@ use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
 use phalanx_base::claim_source::ClaimSource;
 use serde_json::Value;
 
-use super::permission::{Condition, Grant};
+use super::permission::Grant;
 use super::policy::{Policy, Role};
 use super::{fields, overlap};
 
@@ -210,7 +210,7 @@ impl Catalog {
             (Grant::Transaction(names, _), None) => names.may_be(&body.name),
             _ => false,
         };
-        let has_fields = |body: &Body| conditions(grant).iter().all(|it| body.has(&it.name));
+        let has_fields = |body: &Body| grant.body_conditions().iter().all(|it| body.has(&it.name));
         let all = self.bodies.iter();
         all.filter(|body| is_named(body) && has_fields(body))
             .collect()
@@ -222,7 +222,8 @@ impl Catalog {
             Grant::Transaction(name, _) => format!("transaction `{name}`"),
             _ => return None,
         };
-        let names: Vec<&str> = conditions(grant)
+        let names: Vec<&str> = grant
+            .body_conditions()
             .iter()
             .map(|it| it.name.as_str())
             .collect();
@@ -232,7 +233,7 @@ impl Catalog {
 
     /// Warns if a role that restricts callers to their own data lets them pay from any account.
     fn unrestricted_payment(&self, role: &Role, grant: &Grant) -> Option<String> {
-        if !role.is_personal() || conditions(grant).iter().any(|it| it.name == "from") {
+        if !role.is_personal() || grant.body_conditions().iter().any(|it| it.name == "from") {
             return None;
         }
         let allowed = self.allowed(grant);
@@ -268,13 +269,5 @@ impl Catalog {
             )
         });
         warnings.collect()
-    }
-}
-
-/// The grant's conditions on the fields of a command or transaction. Other grants have none.
-fn conditions(grant: &Grant) -> &[Condition] {
-    match grant {
-        Grant::Command(_, conditions) | Grant::Transaction(_, conditions) => conditions.as_slice(),
-        _ => &[],
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the fields of a command's body, so that a grant's conditions can be checked against them.
 //!
-//! Invariant: for each field read here, the command's parser reads the same value or rejects the body. Fields outside
+//! Invariant: for each field read here, the command's JSON parser reads the same value or rejects the body. Fields outside
 //! the command's schema are skipped, because the parser may ignore them. An alias cannot override a checked field,
 //! because the parser rejects a field that is sent under both its name and an alias.
 
@@ -29,6 +29,17 @@ impl Fields {
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         let (_, text) = self.0.iter().find(|(field, _)| field == name)?;
         text.as_deref()
+    }
+}
+
+impl FromIterator<(String, String)> for Fields {
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(texts: I) -> Self {
+        Self(
+            texts
+                .into_iter()
+                .map(|(name, text)| (name, Some(text)))
+                .collect(),
+        )
     }
 }
 

@@ -316,6 +316,14 @@ impl Grant {
         }
     }
 
+    /// The grant's conditions on the fields of a command or transaction. Other grants have none.
+    pub(super) fn body_conditions(&self) -> &[Condition] {
+        match self {
+            Self::Command(_, conditions) | Self::Transaction(_, conditions) => conditions,
+            _ => &[],
+        }
+    }
+
     pub(super) fn names_claim(&self, name: &str) -> bool {
         self.patterns().iter().any(|it| it.names_claim(name))
     }

@@ -7,7 +7,7 @@ import { consume, readRecord, receive } from "./inboxes.js";
 import { native, seal } from "./json.js";
 import { load, warningsOf } from "./load.js";
 import { Runner } from "./runner.js";
-import { certainMismatch } from "./schema.js";
+import { certainMismatch, convertedTexts } from "./schema.js";
 import { participants, transact } from "./transactions.js";
 import { uniqueValues } from "./unique.js";
 
@@ -150,6 +150,12 @@ export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopmen
       // invalid now, check it again with the clock set to the epoch.
       if (checked.invalid) checked = checkAt(0);
       return checked.invalid ? checked : { data: seal(checked.value, "the event") };
+    },
+    convert({ type, name, body, fields, now }) {
+      if (type === null) runner.enter(`the transaction ${name}`, "", "schema");
+      else runner.enter(type, name, "schema");
+      const { schema } = type === null ? module.transactions[name] : module.aggregates[type].commands[name];
+      return { texts: withClock(now, () => convertedTexts(schema, body, fields)) };
     },
     input: ({ call, body }) => ({ invalid: certainMismatch(enterCall(call, "schema").schema, body) }),
     prepare: ({ call, body, key, time }) => buildRequest(enterCall(call, "request"), body, key, time),

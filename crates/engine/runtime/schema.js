@@ -127,6 +127,20 @@ export function certainMismatch(schema, value) {
 }
 
 /**
+ * The text of each of these fields that is a scalar once the body has passed its schema; `null` for an invalid body.
+ * @param {any} schema
+ * @param {unknown} body
+ * @param {string[]} fields
+ * @returns {Record<string, string> | null}
+ */
+export function convertedTexts(schema, body, fields) {
+  const checked = validate(schema, body);
+  if (checked.invalid) return null;
+  const scalars = fields.filter((name) => ["string", "number", "bigint", "boolean"].includes(typeof checked.value?.[name]));
+  return Object.fromEntries(scalars.map((name) => [name, String(checked.value[name]).toWellFormed()]));
+}
+
+/**
  * Validates a value that the module produced.
  * @param {any} schema
  * @param {unknown} value

@@ -1,6 +1,7 @@
 //! Patterns, claims and conditions in permissions, and the manual's roles.
 
 mod conditions;
+mod converted;
 mod patterns;
 mod transactions;
 mod warnings;

@@ -21,7 +21,7 @@ use crate::api::unique::{Values, values_of};
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
 use crate::format::variant;
-use crate::modules::Revisions;
+use crate::modules::{Converter, Revisions};
 use crate::replay::fold;
 use crate::replay::ports::BoxFuture;
 use crate::replay::rules::{DynEvent, DynState, Native, RuleError, Rules};
@@ -97,6 +97,11 @@ pub(crate) trait Decider: Rules {
     /// Returns a field of `body` that the command has probably renamed; see [`variant::renamed_field`]. Modules
     /// return `None`, because their pending commands are checked during deployment.
     fn renamed_field(&self, _name: &str, _body: &[u8]) -> Option<String> {
+        None
+    }
+
+    /// The command's schema, if it is a module's and may convert values.
+    fn converter<'a>(&'a self, _name: &'a str) -> Option<Converter<'a>> {
         None
     }
 

@@ -22,7 +22,7 @@ use crate::api::transaction::members::{
 };
 use crate::api::transaction::{Abort, Participants, Transaction, Tx, check_partition};
 use crate::format::variant::{self, Mismatch, brief};
-use crate::modules::{Revisions, TransactionCode};
+use crate::modules::{Converter, Revisions, TransactionCode};
 use crate::replay::fold::guarded;
 
 const MAX_NAME_BYTES: usize = 64;
@@ -340,6 +340,16 @@ impl TypeRegistry {
         match self.registered(name)? {
             Named::Module(code) => code.prepare_in_batch(self, body, layout, revisions).await,
             Named::Rust(_) => self.prepare_transaction(Some(name), body, layout),
+        }
+    }
+
+    /// The schema of a module's transaction, if it may convert values.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transaction_converter(&self, name: &str) -> Option<Converter<'_>> {
+        match self.transactions.get(name)? {
+            Named::Module(code) => code.converter(),
+            Named::Rust(_) => None,
         }
     }
 

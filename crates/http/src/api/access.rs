@@ -29,7 +29,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, request};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
-pub(crate) use self::commands::{may_send, require_body, require_transaction};
+pub(crate) use self::commands::{may_send, require_body, require_converted, require_transaction};
 pub(crate) use self::ids::EventFilter;
 pub(crate) use self::rows::{hide_foreign_row, visible_rows};
 use phalanx_auth::{Caller, Denial, Need};

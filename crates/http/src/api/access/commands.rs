@@ -1,7 +1,7 @@
 //! Checks the body of a command or named transaction against the conditions in the caller's grants.
 //!
-//! Every handler of client commands calls [`require_body`] with the bytes that it submits. The body is parsed
-//! only if the caller has no unconditional grant.
+//! Every handler of client commands calls [`require_body`] with the bytes that it submits, and then
+//! [`require_converted`]. The body is parsed only if the caller has no unconditional grant.
 
 use http::request;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
@@ -119,6 +119,59 @@ pub(crate) fn require_body(
         Some(_) => Err(problem),
         None => Err(Box::new(problem.by_local_modules())),
     }
+}
+
+/// Checks that the conditions which a body has met still hold once its schema has converted it, so for what `decide` gets.
+/// `need` is a [`Need::Command`] or a [`Need::Transaction`].
+///
+/// # Errors
+/// 403 `forbidden`; a failure of the schema's code.
+pub(crate) async fn require_converted(
+    app: &App,
+    parts: &request::Parts,
+    need: Need<'_>,
+    body: &[u8],
+) -> Result<(), Box<Problem>> {
+    match caller(parts).filter(|it| !it.may(need)) {
+        // Boxed, so that it does not enlarge every command's future.
+        Some(caller) => Box::pin(check_converted(app, parts, caller, need, body)).await,
+        None => Ok(()),
+    }
+}
+
+async fn check_converted(
+    app: &App,
+    parts: &request::Parts,
+    sender: &Caller,
+    need: Need<'_>,
+    body: &[u8],
+) -> Result<(), Box<Problem>> {
+    let types = app.router.current_types();
+    let converter = match need {
+        Need::Command(kind, _, command) => types.command_converter(kind, command),
+        Need::Transaction(name) => types.transaction_converter(name),
+        _ => None,
+    };
+    let Some(converter) = converter else {
+        return Ok(());
+    };
+    let names = Vec::from_iter(sender.condition_fields());
+    let texts = converter
+        .convert(body, &names, app.router.revisions())
+        .await;
+    let Some(texts) = texts.map_err(Problem::from)? else {
+        return Ok(());
+    };
+    let fields = Fields::from_iter(texts);
+    let check = |parts: &request::Parts| {
+        if caller(parts).is_some_and(|it| it.may_send(need, &fields)) {
+            return Ok(());
+        }
+        let problem = unmet_conditions(app, parts, need, "request");
+        let hint = "the schema converts the body, and the conditions must hold for its result too";
+        Err(Box::new(problem.and(hint).by_local_modules()))
+    };
+    claims::decide(app, parts, check).await.map(drop)
 }
 
 /// Checks that the caller may run a named transaction with this body.

@@ -352,6 +352,8 @@ pub(crate) async fn answer(
         access::require_body(app, parts, &stream, &name, &body)
     })
     .await?;
+    let need = Need::Command(stream.aggregate_type(), stream.id(), &name);
+    access::require_converted(app, parts, need, &body).await?;
     let prefer = headers.prefer;
     let command = Command {
         is_unknown,

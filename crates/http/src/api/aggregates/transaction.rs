@@ -204,6 +204,7 @@ pub(crate) async fn answer_named(
     let decided = access::claims::decide(app, parts, check).await;
     let ((), decided) = decided.map_err(|it| mark_module_dependent(app, name, *it))?;
     let parts = decided.as_deref().unwrap_or(parts);
+    access::require_converted(app, parts, Need::Transaction(name), &body).await?;
     run(app, parts, name, body, options).await
 }
 
@@ -222,24 +223,36 @@ async fn run_list(
     JsonText(body): JsonText,
 ) -> Answered {
     let options = Options::read(&app, &parts)?;
-    let (items, _) =
+    let (items, decided) =
         access::claims::decide(&app, &parts, |parts| authorize_list(&app, parts, &body)).await?;
+    for (index, item) in items.iter().enumerate() {
+        let Some(name) = &item.command else { continue };
+        let need = Need::Command(item.stream.aggregate_type(), item.stream.id(), name);
+        access::require_converted(&app, decided.as_deref().unwrap_or(&parts), need, &item.body)
+            .await
+            .map_err(|problem| with_item_index(*problem, index))?;
+    }
+    let items = items.len();
     limits::count_items(&parts, items);
     let reply = run(&app, &parts, "", body, options).await?;
     limits::refund_items(&parts, &reply, items);
     Ok(reply)
 }
 
-/// Checks the caller's permission for each item. Returns the number of items, or 0 if `[auth]` is not configured.
-fn authorize_list(app: &App, parts: &request::Parts, body: &[u8]) -> Result<usize, Box<Problem>> {
+/// Checks the caller's permission for each item. Returns the items, or none if `[auth]` is not configured.
+fn authorize_list(
+    app: &App,
+    parts: &request::Parts,
+    body: &[u8],
+) -> Result<Vec<ListItem>, Box<Problem>> {
     if app.callers.authenticator.is_none() {
-        return Ok(0);
+        return Ok(Vec::new());
     }
     let items = list_items(body).map_err(Problem::from)?;
     for (index, item) in items.iter().enumerate() {
         authorize_item(app, parts, item).map_err(|problem| with_item_index(*problem, index))?;
     }
-    Ok(items.len())
+    Ok(items)
 }
 
 /// Makes the same checks as the single-command route, in the same order.

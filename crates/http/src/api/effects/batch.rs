@@ -272,7 +272,7 @@ impl Run<'_> {
         let has_key = item.idempotency_key.is_some();
         let _running = self.limits.count(index, has_key).await?;
         let ask = || unknown_names::may_be_behind(self.app, self.started);
-        let command = match self.prepare(item) {
+        let command = match self.prepare(item).await {
             Err(problem)
                 if problem.depends_on_modules() && *self.may_be_behind.get_or_init(ask).await =>
             {
@@ -288,7 +288,7 @@ impl Run<'_> {
     }
 
     /// Makes the same checks as the single-command route, in the same order.
-    fn prepare(&self, item: &Item<'_>) -> Result<Command, Box<Problem>> {
+    async fn prepare(&self, item: &Item<'_>) -> Result<Command, Box<Problem>> {
         let (app, parts) = (self.app, self.parts);
         let need = Need::SomeCommand(&item.aggregate_type, &item.aggregate_id, &item.command);
         access::require(app, parts, need)?;
@@ -314,6 +314,8 @@ impl Run<'_> {
         }
         let body = item.body.map_or("{}", RawValue::get);
         access::require_body(app, parts, &stream, &item.command, body.as_bytes())?;
+        let need = Need::Command(kind, stream.id(), &item.command);
+        access::require_converted(app, parts, need, body.as_bytes()).await?;
         let request = CommandRequest {
             idempotency_key: own.idempotency_key,
             precondition: own.condition.first,
