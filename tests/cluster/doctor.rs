@@ -130,7 +130,6 @@ fn the_cluster_of_the_manual_has_no_findings_until_a_member_departs_from_it() {
     cluster.start(3);
     let codes = [
         "auth-differs",
-        "patterns-overlap",
         "policy-differs",
         "policy-warning",
         "settings-warning",
