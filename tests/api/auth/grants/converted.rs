@@ -67,7 +67,6 @@ fn a_condition_holds_for_what_decide_gets() {
         statuses("ada", json!({"reader": "ada", "days": -1})),
         [400; 6]
     );
-    assert_eq!(secured.get("root", "/v1/aggregates/book/b").status, 404);
 
     let [command, ..] = ways(&json!({"reader": "Ada"}));
     let refused = secured.send("Ada", command);

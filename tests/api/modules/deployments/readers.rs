@@ -54,7 +54,8 @@ impl Firm {
     fn new(statements: &str) -> Self {
         let directory = harness::temp_dir();
         let file = directory.path().join("policy.toml");
-        std::fs::write(&file, policy() + ROLES).unwrap();
+        let overlap = "allow_overlaps = [['{subject}', '{claim:firm}!*']]\n";
+        std::fs::write(&file, [overlap, &policy(), ROLES].concat()).unwrap();
         let site = Fixture::with(|it| two_shards(it).set("AUTH__POLICY_FILE", file.display()));
         site.ok(&by("root", put("staff", staff(statements))));
         site.ok(&by("root", hire()));
