@@ -450,10 +450,10 @@ impl<'a> Launch<'a> {
         self.spawn("metrics", metrics::upkeep(prometheus));
         self.spawn("scrub", Scrubber::new(settings, journal.clone()).run());
         let retention = settings.journal.key_lifetime();
-        if retention != Duration::MAX {
-            let sweep = expired_keys::run(journal.clone(), retention);
-            self.spawn("expired-keys", sweep);
-        }
+        self.spawn(
+            "expired-keys",
+            expired_keys::run(journal.clone(), retention),
+        );
         if self.core.router.has_peers() {
             self.spawn("reclaim", reclaim::run(journal));
         }

@@ -21,6 +21,9 @@ const FIRST_PASS_AFTER: Duration = Duration::from_mins(15);
 pub(crate) async fn run(journal: Journal, retention: Duration) {
     describe_counter!(SWEPT, "Expired idempotency keys that the sweep has removed");
     counter!(SWEPT).increment(0);
+    if retention == Duration::MAX {
+        return std::future::pending().await;
+    }
     let interval = retention / 2;
     sleep(interval.min(FIRST_PASS_AFTER)).await;
     loop {
