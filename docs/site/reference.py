@@ -15,7 +15,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 120
 METRIC = re.compile(r'((?:^///.*\n)*)^(?:pub\S* )?const (\w+): &str =\s+"(phalanx_\w+)";', re.MULTILINE)
-GLOBAL_OPTION = re.compile(r"^ +--(?:token-file|ca) <FILE> .*\n", re.MULTILINE)
+GLOBAL_OPTION = re.compile(r"^ +--(?:token-file <FILE>|ca <FILE>|in-drill) .*\n", re.MULTILINE)
 KEY_LINE = re.compile(r"(?m)^#?(\w+ = .*)")
 URL_OPTION = re.compile(r"^ +--url <URL> .*PHALANX_URL.*\n", re.MULTILINE)
 HELP_OPTION = re.compile(r"^ +-h, --help .*\n", re.MULTILINE)
@@ -104,7 +104,7 @@ def command(binary: Path, words: list[str]) -> Iterator[str]:
 def commands(binary: Path) -> Iterator[str]:
     yield "# Commands"
     yield (
-        "This page has what `--help` prints for each command. All of them take `--token-file` and `--ca`, "
+        "This page has what `--help` prints for each command. All of them take `--token-file`, `--ca` and `--in-drill`, "
         "and a subcommand that asks a node takes its parent's `--url`."
     )
     yield from command(binary, ["phalanx"])

@@ -1,4 +1,4 @@
-//! `phalanx backup status|point|verify`, and the commands that move data in and out: `restore`, `export`
+//! `phalanx backup status|point|begin|verify`, and the commands that move data in and out: `restore`, `export`
 //! and `import`.
 
 pub(super) mod code;
@@ -47,6 +47,8 @@ enum Command {
         #[command(flatten)]
         node: Node,
     },
+    /// Begin a new backup in place of one that is lost for good; its points do not come back
+    Begin(Node),
     /// Check a whole backup, and list its timelines and points; needs no node
     Verify(verify::Arguments),
 }
@@ -65,6 +67,7 @@ impl Arguments {
         match self.command {
             Command::Status(node) => node.show_status(),
             Command::Point { name, node } => node.make_point(name.trim()),
+            Command::Begin(node) => node.begin(),
             Command::Verify(arguments) => arguments.run(),
         }
     }
@@ -93,6 +96,15 @@ impl Node {
     fn make_point(&self, name: &str) -> ExitCode {
         match create_point(&self.url, name) {
             Ok(answer) => self.print(answer, &format!("restore point {name} is in the store\n")),
+            Err(error) => self.refused(&error),
+        }
+    }
+
+    fn begin(&self) -> ExitCode {
+        let words =
+            "the leaders copy what the store lacks; `phalanx backup point NAME` waits for that\n";
+        match client::post(&self.url, "/v1/backup/begin", "{}", REQUEST_TIMEOUT) {
+            Ok(answer) => self.print(answer, words),
             Err(error) => self.refused(&error),
         }
     }

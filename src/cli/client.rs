@@ -19,7 +19,7 @@ use tokio_rustls::rustls;
 
 pub(crate) use self::node_url::NodeUrl;
 pub(crate) use self::options::{
-    ClientOptions, OptionsError, authorization, authorization_from, ca_file,
+    ClientOptions, OptionsError, authorization, authorization_from, ca_file, drill_header,
 };
 use phalanx_net::http_client;
 
@@ -185,7 +185,7 @@ fn ask(
         .method(method)
         .uri(format!("{base}{path}"))
         .header(CONNECTION, "close");
-    for (name, value) in headers {
+    for (name, value) in headers.iter().chain(&drill_header()) {
         if value.contains(['\r', '\n']) {
             let text = format!("{name} has a line break");
             return Err(failed(url, ErrorKind::InvalidInput, text));

@@ -141,7 +141,7 @@ impl Core {
             services
                 .with_boundaries(deps.journal.layout().boundaries().clone())
                 .with_standby(timeline.may_be_standby())
-                .with_successor(timeline.successor().is_some())
+                .with_hold(timeline.watch_hold())
                 .with_state_cache(settings.actors.state_cache_bytes)
                 .with_max_resident_bytes(settings.actors.max_resident_bytes),
         );

@@ -273,6 +273,7 @@ impl Recovery {
         phalanx_journal::forget_fingerprint(&self.data_dir)?;
         // Delete the read models, which may reflect events that only a lost member stored.
         read_side::remove_files(&self.data_dir)?;
+        phalanx_backup::forget_backup(&self.data_dir)?;
         timeline::store(&self.data_dir, TimelineName { start, is_drill })
     }
 

@@ -58,6 +58,7 @@ pub(super) async fn prepare(
     if !is_blank {
         let followed = source_store.as_ref();
         Box::pin(switch::look_for_successor(
+            data_dir,
             backup_store,
             followed,
             &timeline,

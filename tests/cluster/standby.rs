@@ -10,6 +10,7 @@ use harness::cluster::SOON;
 use harness::http::Request;
 use harness::standby::traffic::Traffic;
 use harness::standby::{Site, follow, promote, unseal_request};
+use harness::store::{Fault, TestStore};
 use harness::{client, views, wait};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -109,6 +110,41 @@ fn a_promoted_cluster_restarts_and_grows_after_the_old_backup_is_deleted() {
     promoted.restart();
     promoted.ok(&client::deposit("a", 1).key("restarted"));
     promoted.status_when(|it| it["state"] == "promoted");
+}
+
+#[test]
+fn without_the_store_a_member_rejoins_a_source_that_serves_and_none_starts_one() {
+    let source = Site::new(3, 1);
+    let store = TestStore::serve(&source.store());
+    let mut source = source
+        .with(|setup| store.reached_by(setup).set("BACKUP__URL", store.url()))
+        .serving();
+    source.ok(&client::open("a"));
+    let _standby = source.standby(1);
+    for setup in &source.cluster.setups {
+        let mark = setup.data_dir.join("backup-standbys");
+        wait::until("every member knows of the standby", SOON, || {
+            mark.exists().then_some(())
+        });
+    }
+    store.set_fault(Some(Fault::Unavailable));
+    let deposit = |key: &str| client::deposit("a", 1).key(key);
+
+    source.cluster.kill(1);
+    source.cluster.start(1);
+    source.cluster.wait_ready(1);
+    source.cluster.transfer(0, 1);
+    source.ok(&deposit("rejoined"));
+
+    source.restart();
+    source.status_when(|it| it["seal"] == 1);
+    source.assert_unavailable(&deposit("told"), "sealed");
+    source.cli(&["cluster", "unseal", "--standby-lost"]).ok();
+    for node in 1..=3 {
+        source.cluster.wait_ready(node);
+        source.cluster.transfer(0, node);
+        source.ok(&deposit(&format!("told-{node}")));
+    }
 }
 
 #[test]

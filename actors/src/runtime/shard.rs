@@ -347,8 +347,12 @@ impl ShardState {
         self.tasks
             .spawn("read-gate", Arc::clone(&sequencer).run_gate());
         let (watched, actor) = (Arc::clone(&sequencer), myself.clone());
+        let released = phase.released();
         self.tasks.spawn("term-watch", async move {
-            watched.closed().await;
+            tokio::select! {
+                _ = watched.closed() => {}
+                () = released => {}
+            }
             let _stopped = actor.send_message(ShardMessage::Closed { term });
         });
         let shard_term = ShardTerm::new(

@@ -14,7 +14,7 @@ use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
 use parking_lot::Mutex;
 use ractor::{ActorCell, ActorRuntime, MessagingErr};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use self::phase::TermPhase;
 use self::spare_actors::SpareActors;
@@ -95,7 +95,8 @@ pub struct Services {
     pub(crate) max_effects: AtomicUsize,
     pub(crate) restricts_replays: AtomicBool,
     is_standby: Arc<AtomicBool>,
-    has_successor: bool,
+    /// While true, a shard acts as sealed although its log says that it serves.
+    is_held: watch::Receiver<bool>,
 }
 
 impl Services {
@@ -142,7 +143,7 @@ impl Services {
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
             is_standby: Arc::default(),
-            has_successor: false,
+            is_held: watch::channel(false).1,
         }
     }
 
@@ -162,11 +163,11 @@ impl Services {
         self
     }
 
-    /// Sets whether a shard acts as sealed although its log says that it serves.
+    /// Makes a shard act as sealed while `is_held` is true, although its log says that it serves.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_successor(mut self, has_successor: bool) -> Self {
-        self.has_successor = has_successor;
+    pub fn with_hold(mut self, is_held: watch::Receiver<bool>) -> Self {
+        self.is_held = is_held;
         self
     }
 

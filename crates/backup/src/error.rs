@@ -22,11 +22,10 @@ pub enum BackupError {
         from /etc/fstab", point.display())]
     Unmounted { point: PathBuf },
     #[error(
-        "the backup directory {} has vanished; mount it or put it back, or create an empty directory there to start \
-         a new backup",
-        path.display()
+        "the backup at {url} has vanished; mount it or put it back. If it is lost for good, `phalanx backup begin` at \
+         its cluster starts a new one, without the old points"
     )]
-    Vanished { path: PathBuf },
+    Vanished { url: String },
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     #[error(transparent)]

@@ -39,6 +39,7 @@ mod status;
 mod store;
 pub mod switch;
 mod upkeep;
+mod url_mark;
 mod verify;
 
 pub use self::catalog::{Target, is_point_name};
@@ -50,8 +51,9 @@ pub use self::history::{Leftovers, Survey, stored_positions, survey};
 pub use self::import::{Imported, import};
 pub use self::objects::Point;
 pub use self::restore::{RestoreOptions, Restored, restore};
-pub use self::service::{Backup, PointError};
+pub use self::service::{Backup, BeginError, PointError};
 pub use self::standbys::has_successor;
 pub use self::status::{State, Status};
 pub use self::store::Store;
+pub use self::url_mark::forget_backup;
 pub use self::verify::{Verified, verify};

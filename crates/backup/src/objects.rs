@@ -6,6 +6,7 @@
 //! timeline-T/shard-S/FIRST-LAST.pack   the records of the segments that it replaces; only a purge rewrites it
 //! timeline-T/shard-S/head              the newest segment, so that a lost one is noticed; may lag
 //! timeline-T/.probe-NODE               a random value in plain text, which the other members must see
+//! timeline-T/.begun                    an operator's word that a vanished backup may begin again
 //! timeline-T/points/NAME               a position of every shard; written once
 //! timeline-T/erased/shard-S/FIRST-LAST the tombstones between two positions
 //! timeline-T/shard-S/purges/POSITION   the streams that a purge record lists

@@ -10,7 +10,6 @@ mod purging;
 mod sharing;
 mod slot;
 mod stop;
-mod used_directory;
 mod worker;
 
 use std::sync::Arc;
@@ -42,17 +41,29 @@ use phalanx_cluster::routing::{LeaderService, Router};
 
 use self::sharing::{Probe, Sharing};
 use self::slot::Slot;
-use self::used_directory::UsedDirectory;
 use self::worker::Worker;
 use super::error::BackupError;
-use super::manifest::Manifest;
 use super::objects::Point;
 use super::standbys::SourceFolder;
 use super::status::{Lag, ShardStatus, State, Status};
 use super::store::Store;
+use super::url_mark::{FOLLOWED, USED, UrlMark};
 
 /// Timeout for reading a shard's `head` object during a status request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a new backup cannot begin.
+#[derive(Debug, thiserror::Error)]
+pub enum BeginError {
+    #[error(
+        "this node writes no backup: it has no backup.url, or its cluster is a standby or a drill"
+    )]
+    Off,
+    #[error("a sealed cluster begins no new backup; `phalanx cluster unseal` lets it serve again")]
+    Sealed,
+    #[error(transparent)]
+    Store(#[from] BackupError),
+}
 
 /// One node's backup service.
 #[derive(Debug)]
@@ -82,7 +93,8 @@ impl Backup {
         let interval = Duration::from_secs(settings.backup.interval_s);
         let worker = store.map(|store| Worker {
             leaders: Leaders::new(router.clone(), store.url()),
-            used_directory: UsedDirectory::open(&settings.node.data_dir, &store),
+            used: UrlMark::open(&settings.node.data_dir, USED, &store),
+            followed: UrlMark::open(&settings.node.data_dir, FOLLOWED, &store),
             store,
             interval,
             cluster: settings.cluster.name.clone(),
@@ -94,6 +106,9 @@ impl Backup {
             promoted_us: AtomicI64::new(0),
             has_standbys: false.into(),
         });
+        if let Some(worker) = worker.as_ref().filter(|it| it.used.is_set()) {
+            worker.store.require_directory();
+        }
         let slot = |shard| Slot::new(shard, router.clone(), Arc::clone(&feed));
         let this = Arc::new(Self {
             worker,
@@ -147,6 +162,20 @@ impl Backup {
         self.active_worker().map(Worker::source_folder)
     }
 
+    /// Whether a standby is registered in the backup, as last heard. `None` while the backup is off.
+    pub(crate) fn followed(&self) -> Option<&UrlMark> {
+        self.active_worker().map(|worker| &worker.followed)
+    }
+
+    /// Lets the leaders copy the whole log again if the backup has vanished. Does no harm to a backup that is there.
+    pub async fn begin(&self) -> Result<(), BeginError> {
+        let worker = self.active_worker().ok_or(BeginError::Off)?;
+        if self.timeline.mode() == Mode::Sealed {
+            return Err(BeginError::Sealed);
+        }
+        Ok(Box::pin(worker.begin()).await?)
+    }
+
     /// Checks that the backup store is writable by writing a test object. Succeeds at once if the backup is off.
     pub(crate) async fn check_writable(&self) -> Result<(), BackupError> {
         match self.worker() {
@@ -160,7 +189,7 @@ impl Backup {
         let (Some(worker), Some(slot)) = (self.active_worker(), self.slots.first()) else {
             return Ok(false);
         };
-        if !(worker.store.exists(&Manifest::name(self.timeline.start()))).await? {
+        if !worker.source_folder().has_manifest().await? {
             return Ok(false);
         }
         match Box::pin(worker.check_other_shards(slot)).await {
@@ -337,8 +366,13 @@ impl Backup {
         let Some(worker) = self.worker().filter(|it| it.store.url() == probe.url) else {
             return probe.reply.with(false);
         };
+        // The leader that asks has a backup at this URL, which this node must know before it leads.
+        worker.mark_used().await;
         let sees = sharing::sees(&worker.folder(shard), probe.writer, &probe.value).await;
-        probe.reply.with(!sees.map_err(internal)?)
+        match sees {
+            Err(BackupError::Vanished { .. }) => probe.reply.with(true),
+            sees => probe.reply.with(!sees.map_err(internal)?),
+        }
     }
 
     /// Reports the shard's status to a member whose backup is at `url`.

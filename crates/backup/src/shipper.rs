@@ -22,6 +22,7 @@ use super::erasure::{Marker, write_erasure_index};
 use super::error::BackupError;
 use super::manifest::claim;
 use super::objects::{self, Head, ShardFolder};
+use super::store::Stamp;
 
 /// Bytes of segments written.
 pub(crate) const BYTES_TOTAL: &str = "phalanx_backup_bytes_total";
@@ -39,6 +40,8 @@ pub(super) struct Shipper {
     checksum: u64,
     /// The name of the newest segment or pack. If there is none, the name of the `head` object.
     end: String,
+    /// The stamp of `end`, as this shipper wrote or read it.
+    stamp: Option<Stamp>,
     cursor: FeedCursor,
     has_raised_format: bool,
 }
@@ -83,13 +86,14 @@ impl Shipper {
             }
         }
         Box::pin(Marker::reset_beyond(&folder, head.position)).await?;
-        let shipper = Self {
+        let mut shipper = Self {
             cursor: FeedCursor::after(folder.shard, head.position),
             folder,
             feed,
             head,
             checksum,
             end,
+            stamp: None,
             has_raised_format: false,
         };
         // If the stored `head` object names a later position than the segments reach, it is evidence of a lost segment.
@@ -97,6 +101,7 @@ impl Shipper {
         if noted.is_none_or(|noted| noted.position < head.position) {
             shipper.write_head().await?;
         }
+        shipper.stamp = shipper.folder.store.stamp(&shipper.end).await?;
         Ok(shipper)
     }
 
@@ -105,9 +110,11 @@ impl Shipper {
         self.head.position
     }
 
-    /// Whether the backup's newest object still exists. The store may have been emptied or unmounted.
+    /// Whether the store still has the very object behind which this shipper would continue. Another file system may
+    /// have been mounted since, where an object of that name ends at another position.
     pub(super) async fn is_intact(&self) -> Result<bool, BackupError> {
-        self.folder.store.exists(&self.end).await
+        let stamp = self.folder.store.stamp(&self.end).await?;
+        Ok(stamp.is_some() && stamp == self.stamp)
     }
 
     /// Writes the next segment, and updates the `head` object on reaching `goal`. Returns whether the segment has a
@@ -128,14 +135,15 @@ impl Shipper {
         let (bytes, checksum) = sealed.await;
         let (segment, length) = (self.head.position + 1, bytes.len());
         let name = self.folder.segment_name(segment);
-        if !self.folder.store.create(&name, bytes).await? {
+        let stamp = self.folder.store.create_stamped(&name, bytes).await?;
+        if stamp.is_none() {
             let object = self.folder.store.locate(&name);
             return Err(BackupError::Conflict { object });
         }
         metrics::counter!(BYTES_TOTAL).increment(length as u64);
         self.head.segment = segment;
         self.head.position = cursor.position();
-        (self.cursor, self.checksum, self.end) = (cursor, checksum, name);
+        (self.cursor, self.checksum, self.end, self.stamp) = (cursor, checksum, name, stamp);
         if self.head.position >= goal {
             self.write_head().await?;
         }

@@ -25,6 +25,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::BackupError;
+use crate::manifest::Manifest;
 use crate::objects::{self, TIMELINE_PREFIX};
 use crate::store::Store;
 
@@ -184,6 +185,14 @@ impl SourceFolder {
     pub(crate) fn new(store: &Store, timeline: u64) -> Self {
         let store = store.clone();
         Self { store, timeline }
+    }
+
+    /// Whether the store has this timeline's backup. If not, the absence of a successor there proves nothing.
+    pub(crate) async fn has_manifest(&self) -> Result<bool, BackupError> {
+        match Box::pin(self.store.exists(&Manifest::name(self.timeline))).await {
+            Err(BackupError::Vanished { .. }) => Ok(false),
+            found => found,
+        }
     }
 
     /// Registers a standby unless `name` is already registered. Returns whichever registration is then stored.

@@ -24,7 +24,8 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{
-    Error, GetOptions, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload,
+    Error, GetOptions, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode,
+    PutPayload, PutResult,
 };
 use tokio::sync::OnceCell;
 
@@ -55,6 +56,13 @@ const WRITE_CHECK_TEXT: &str = "Phalanx tests If-None-Match with this object. It
      is fixed. Upgrade the server, make sure that any proxy forwards that header, or set another backup.url"
 )]
 struct Unconditional;
+
+/// Tells an object from another of the same name, without reading it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    size: u64,
+    e_tag: Option<String>,
+}
 
 /// A directory, or a prefix in S3 or Azure. Objects are named relative to it, with `/` between folders.
 #[derive(Debug, Clone)]
@@ -132,7 +140,7 @@ impl Store {
         self
     }
 
-    /// From now on, a directory that is absent is an error instead of being created.
+    /// From now on, a directory that is absent or empty is an error.
     pub(super) fn require_directory(&self) {
         if let Some(directory) = &self.directory {
             directory.require();
@@ -143,16 +151,30 @@ impl Store {
     async fn objects(&self) -> Result<&dyn ObjectStore, BackupError> {
         if let Some(directory) = self.directory.clone() {
             // A hung mount must not block a runtime thread.
-            let is_node = self.retries.is_none();
+            let (url, is_node) = (Arc::clone(&self.url), self.retries.is_none());
             blocking::run(move || {
                 if is_node {
                     directory.close_timelines();
                 }
-                directory.check()
+                directory.check(&url)
             })
             .await?;
         }
         Ok(&*self.objects)
+    }
+
+    /// Lets objects be written in `folder` although the directory has vanished. S3 and Azure need no folders.
+    pub(super) async fn create_folder(&self, folder: String) -> Result<(), BackupError> {
+        let Some(directory) = self.directory.clone() else {
+            return Ok(());
+        };
+        let url = Arc::clone(&self.url);
+        blocking::run(move || directory.create_folder(&folder, &url)).await
+    }
+
+    pub(super) fn vanished(&self) -> BackupError {
+        let url = self.url().to_owned();
+        BackupError::Vanished { url }
     }
 
     pub fn url(&self) -> &str {
@@ -172,6 +194,12 @@ impl Store {
 
     pub(super) async fn exists(&self, name: &str) -> Result<bool, BackupError> {
         Ok(self.head(name, None).await?.is_some())
+    }
+
+    /// `None` if there is no such object.
+    pub(super) async fn stamp(&self, name: &str) -> Result<Option<Stamp>, BackupError> {
+        let meta = self.head(name, None).await?;
+        Ok(meta.map(|ObjectMeta { size, e_tag, .. }| Stamp { size, e_tag }))
     }
 
     async fn head(
@@ -202,6 +230,15 @@ impl Store {
 
     /// Writes an object durably, unless it already exists. Returns whether it was written.
     pub(super) async fn create(&self, name: &str, bytes: Vec<u8>) -> Result<bool, BackupError> {
+        Ok(self.create_stamped(name, bytes).await?.is_some())
+    }
+
+    /// Like [`Self::create`]. Returns the stamp of the object, if it was written.
+    pub(super) async fn create_stamped(
+        &self,
+        name: &str,
+        bytes: Vec<u8>,
+    ) -> Result<Option<Stamp>, BackupError> {
         self.check_conditional_writes().await?;
         self.put_if_absent(name, bytes.into()).await
     }
@@ -399,11 +436,16 @@ impl Store {
         Err(BackupError::Store { object, source })
     }
 
-    async fn put_if_absent(&self, name: &str, bytes: PutPayload) -> Result<bool, BackupError> {
+    async fn put_if_absent(
+        &self,
+        name: &str,
+        bytes: PutPayload,
+    ) -> Result<Option<Stamp>, BackupError> {
         let (path, options) = (Path::from(name), PutMode::Create.into());
+        let size = bytes.content_length() as u64;
         match self.objects().await?.put_opts(&path, bytes, options).await {
-            Ok(_) => Ok(true),
-            Err(Error::AlreadyExists { .. }) => Ok(false),
+            Ok(PutResult { e_tag, .. }) => Ok(Some(Stamp { size, e_tag })),
+            Err(Error::AlreadyExists { .. }) => Ok(None),
             Err(error) => Err(self.failed(name, error)),
         }
     }
@@ -417,7 +459,7 @@ impl Store {
         }
         let create = || self.put_if_absent(WRITE_CHECK, WRITE_CHECK_TEXT.into());
         let check = || async move {
-            if create().await? && create().await? {
+            if create().await?.is_some() && create().await?.is_some() {
                 return Err(BackupError::Store {
                     object: self.locate(WRITE_CHECK),
                     source: Box::new(Unconditional),

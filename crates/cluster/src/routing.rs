@@ -167,6 +167,12 @@ impl Router {
         peers.filter(|peer| cluster.reaches(*peer)).collect()
     }
 
+    /// The protocol of the connection to a peer, if there is one.
+    #[doc(hidden)]
+    pub fn peer_protocol(&self, peer: NodeId) -> Option<u32> {
+        self.0.cluster.as_ref()?.peers.protocol(peer)
+    }
+
     /// See [`CommandModel::current_types`].
     #[doc(hidden)]
     #[must_use]

@@ -292,9 +292,9 @@ async fn exchange(
     line: &str,
     body: &str,
 ) -> Result<()> {
-    let (host, authorization, length) = (&target.host, &target.authorization, body.len());
+    let (host, common_headers, length) = (&target.host, &target.common_headers, body.len());
     let request = format!(
-        "{line} HTTP/1.1\r\nHost: {host}\r\n{authorization}Content-Type: application/json\r\n\
+        "{line} HTTP/1.1\r\nHost: {host}\r\n{common_headers}Content-Type: application/json\r\n\
          Content-Length: {length}\r\n\r\n{body}"
     );
     let head = connection

@@ -159,7 +159,7 @@ impl Plan {
     fn shape<'a>(&'a self, target: &'a Target) -> Shape<'a> {
         Shape {
             host: &target.host,
-            authorization: &target.authorization,
+            common_headers: &target.common_headers,
             aggregate_type: &self.args.aggregate_type,
             prefix: &self.args.prefix,
             key_prefix: self.key_prefix.as_deref(),

@@ -19,8 +19,8 @@ pub(crate) struct Target {
     pub(super) host: String,
     /// The first address the name resolves to.
     pub(super) address: SocketAddr,
-    /// The `Authorization` header line; empty without a token.
-    pub(super) authorization: String,
+    /// The header lines of every request, such as `Authorization`.
+    pub(super) common_headers: String,
     /// TLS configuration, for `https://` URLs.
     pub(super) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
@@ -67,10 +67,13 @@ impl Target {
         let token = client::authorization();
         let token = token.map_err(|error| BenchError::Arguments(error.to_string()))?;
         let token = token.as_ref().and_then(|value| value.to_str().ok());
+        let headers = token.map(|value| ("Authorization", value)).into_iter();
+        let headers = headers.chain(client::drill_header());
+        let lines = headers.map(|(name, value)| [name, ": ", value, "\r\n"].concat());
         Ok(Self {
             host: host.to_owned(),
             address,
-            authorization: token.map_or_else(String::new, |v| format!("Authorization: {v}\r\n")),
+            common_headers: lines.collect(),
             tls,
         })
     }

@@ -17,8 +17,8 @@ const COUNTER_DIGITS: usize = 16;
 pub(crate) struct Shape<'a> {
     /// The `Host` header.
     pub(super) host: &'a str,
-    /// The `Authorization` line, or nothing.
-    pub(super) authorization: &'a str,
+    /// The header lines of every request, such as `Authorization`.
+    pub(super) common_headers: &'a str,
     pub(super) aggregate_type: &'a str,
     /// What ids begin with.
     pub(super) prefix: &'a str,
@@ -99,7 +99,7 @@ impl Template {
         let number = begin(&mut bytes, shape, line);
         let rest = format!(
             " HTTP/1.1\r\nHost: {}\r\n{}{header}\r\n",
-            shape.host, shape.authorization
+            shape.host, shape.common_headers
         );
         bytes.extend_from_slice(rest.as_bytes());
         Self {
@@ -135,7 +135,7 @@ impl Template {
 /// counter.
 fn post_headers(bytes: &mut Vec<u8>, shape: Shape<'_>, body_bytes: usize) -> Option<Range<usize>> {
     bytes.extend_from_slice(format!("Host: {}\r\n", shape.host).as_bytes());
-    bytes.extend_from_slice(shape.authorization.as_bytes());
+    bytes.extend_from_slice(shape.common_headers.as_bytes());
     bytes.extend_from_slice(b"Content-Type: application/json\r\n");
     bytes.extend_from_slice(format!("Content-Length: {body_bytes}\r\n").as_bytes());
     let counter = shape.key_prefix.map(|prefix| {
@@ -184,7 +184,7 @@ mod tests {
 
     const SHAPE: Shape<'static> = Shape {
         host: "h:1",
-        authorization: "",
+        common_headers: "",
         aggregate_type: "account",
         prefix: "a-",
         key_prefix: Some("k-"),

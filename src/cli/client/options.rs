@@ -1,4 +1,4 @@
-//! The token and the CA certificate with which CLI commands connect to a node. They are process-wide settings.
+//! The token, the CA certificate and the drill's header with which CLI commands connect to a node. They are process-wide settings.
 
 use std::ffi::OsString;
 use std::io;
@@ -33,6 +33,9 @@ pub(crate) struct ClientOptions {
     )]
     #[arg(value_hint = ValueHint::FilePath)]
     ca: Option<OsString>,
+    /// Send the header without which a standby that was promoted with --drill gives no data
+    #[arg(long, global = true)]
+    in_drill: bool,
     /// The cached token header. The token file may be a pipe, so it is read only once.
     #[arg(skip)]
     authorization: Option<HeaderValue>,
@@ -114,6 +117,12 @@ pub(crate) fn authorization_from(file: &Path) -> Result<Option<HeaderValue>, Opt
         ..ClientOptions::default()
     };
     options.read_token()
+}
+
+/// The name and value of the header that a drill asks for, if `--in-drill` was given.
+pub(crate) fn drill_header() -> Option<(&'static str, &'static str)> {
+    let is_in_drill = INSTALLED.lock().as_ref()?.in_drill;
+    is_in_drill.then_some(("Phalanx-Drill", "true"))
 }
 
 /// The CA file, if one was given.

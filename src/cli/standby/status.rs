@@ -77,8 +77,8 @@ pub(super) fn describe_promotion(status: &SwitchStatus, is_repeat: bool) -> Stri
         text += &format!(
             "This cluster has the source's data up to {until}. The source is left alone, and no longer has this \
              standby.\n\
-             Commands and fresh reads need the header `Phalanx-Drill: true`, and /readyz stays 503. No backup is \
-             written. Effects, subscriptions and sources are paused.\n\
+             Commands and reads need the header `Phalanx-Drill: true`, which --in-drill sends, and /readyz stays \
+             503. No backup is written. Effects, subscriptions and sources are paused.\n\
              Next: after the drill, stop all its nodes and delete their data directories and their views in \
              PostgreSQL, because no purge reaches them. Then start them again as a standby.\n"
         );

@@ -1,6 +1,7 @@
 //! A node reports an unrestorable backup, and completes its backup on shutdown.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -181,8 +182,63 @@ fn a_directory_that_vanishes_is_not_created_again() {
     wait_failing(&node, "has vanished");
     assert!(!site.store.exists());
 
-    fs::create_dir(&site.store).unwrap();
+    Ran::asking(node.address, &["backup", "begin"]).ok();
     assert_whole(&site, &node, 7);
+}
+
+/// Makes the site's store show the directory `name` beside it, as mounting and unmounting do. Returns that directory.
+fn mount(site: &BackupSite, name: &str) -> PathBuf {
+    let [directory, link] = [name, "link"].map(|it| site.store.with_extension(it));
+    fs::create_dir_all(&directory).unwrap();
+    if site.store.is_dir() && !site.store.is_symlink() {
+        fs::remove_dir(&site.store).unwrap();
+    }
+    symlink(&directory, &link).unwrap();
+    fs::rename(link, &site.store).unwrap();
+    directory
+}
+
+#[test]
+fn nothing_is_backed_up_to_the_disk_under_a_share_that_has_gone_away() {
+    let site = BackupSite::new();
+    mount(&site, "share");
+    let setup = impatient(site.node("a"), 1);
+    let node = setup.start();
+    fill(&site, &node);
+    let local = mount(&site, "local");
+    client::store(&mut node.client(), &client::deposit("a-1", 10).key("ten"));
+    assert_no_point(&site, &node);
+    wait_failing(&node, "has vanished");
+    assert_eq!(fs::read_dir(&local).unwrap().count(), 0);
+
+    drop(node);
+    fs::write(local.join("NOT-MOUNTED"), "").unwrap();
+    let node = setup.start();
+    assert_no_point(&site, &node);
+    wait_failing(&node, "phalanx backup begin");
+    assert_eq!(fs::read_dir(&local).unwrap().count(), 1);
+
+    mount(&site, "share");
+    assert_whole(&site, &node, 17);
+    restore(&site.plain("five"), &site.url, &["--point", "five"]).ok();
+}
+
+#[test]
+fn a_share_that_returns_over_a_new_backup_gets_no_hole() {
+    let site = BackupSite::new();
+    mount(&site, "share");
+    let node = site.node("a").set("BACKUP__INTERVAL_S", 3600).start();
+    let mut http = node.client();
+    fill(&site, &node);
+    mount(&site, "local");
+    client::store(&mut http, &client::deposit("a-1", 10).key("ten"));
+    http.send(&Request::new("POST", "/v1/backup/begin"));
+    point(&mut http, "local");
+
+    // Both backups have a segment 1, and they end at different positions.
+    mount(&site, "share");
+    client::store(&mut http, &client::deposit("a-1", 100).key("hundred"));
+    assert_whole(&site, &node, 117);
 }
 
 harness::on_each_cloud!(a_store_that_hangs_is_failing_within_seconds);

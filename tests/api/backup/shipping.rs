@@ -67,11 +67,12 @@ fn points_are_named_once_and_need_a_backup() {
     let refused = plain.send(&post_point(r#"{"name":"x"}"#));
     assert_eq!(refused.json()["rejection"], "backup-off");
     let url = format!("http://{}", plain.address);
+    phalanx(&["backup", "begin", "--url", &url]).fails(1, "no backup.url");
     phalanx(&["backup", "status", "--url", &url]).fails(1, "no backup.url");
 }
 
 #[test]
-fn commands_go_on_while_the_store_is_away_and_an_emptied_store_is_filled_again() {
+fn commands_go_on_while_the_store_is_away_and_an_emptied_store_is_filled_on_request() {
     let site = BackupSite::new();
     let setup = site.node("a").set("BACKUP__INTERVAL_S", 1);
     let node = setup.set("HTTP__REQUEST_TIMEOUT_MS", 3000).start();
@@ -99,6 +100,7 @@ fn commands_go_on_while_the_store_is_away_and_an_emptied_store_is_filled_again()
 
     fs::remove_file(&site.store).unwrap();
     fs::create_dir_all(&site.store).unwrap();
+    client::expect_success(&mut http, &Request::new("POST", "/v1/backup/begin"));
     point(&mut http, "back");
     let restored = site.plain("b");
     restore(&restored, &site.url, &[]).ok();

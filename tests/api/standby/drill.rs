@@ -13,6 +13,43 @@ use serde_json::json;
 use super::{balance, fund, post};
 
 const DRILL: [&str; 3] = ["standby", "promote", "--drill"];
+/// The routes that describe the cluster and its code, and show no data.
+const ABOUT_ITSELF: &[&str] = &[
+    "/",
+    "/asyncapi.json",
+    "/console/{folder}/{file}",
+    "/docs",
+    "/livez",
+    "/metrics",
+    "/openapi.json",
+    "/problems",
+    "/problems/{code}",
+    "/startupz",
+    "/v1/backup",
+    "/v1/cluster",
+    "/v1/cluster/activity",
+    "/v1/cluster/survey",
+    "/v1/doctor",
+    "/v1/erasures",
+    "/v1/inboxes",
+    "/v1/modules",
+    "/v1/modules/{module}",
+    "/v1/modules/{module}/versions/{version}",
+    "/v1/projections",
+    "/v1/projections/{projection}",
+    "/v1/publications",
+    "/v1/publications/{publication}/events/{event_type}/{version}",
+    "/v1/shards",
+    "/v1/sources",
+    "/v1/sources/{source}",
+    "/v1/standby",
+    "/v1/subscriptions",
+    "/v1/subscriptions/{subscription}",
+    "/v1/types",
+    "/v1/types/{type}",
+    "/v1/types/{type}/events/{event}/{version}",
+    "/v1/whoami",
+];
 
 fn for_drill(request: Request) -> Request {
     request.header("Phalanx-Drill", "true")
@@ -37,7 +74,7 @@ fn a_drill_serves_only_those_who_ask_for_it_and_leaves_the_source_alone() {
         for request in [
             deposit.clone(),
             Request::get("/v1/aggregates/account/a").header("Phalanx-Justification", "operator"),
-            Request::get(row).header("Phalanx-Max-Lag", "5s"),
+            Request::get(row),
             post("/v1/effects/resume"),
             post("/v1/subscriptions/pulled/resume"),
         ] {
@@ -46,9 +83,9 @@ fn a_drill_serves_only_those_who_ask_for_it_and_leaves_the_source_alone() {
         let served = drill.ok(&for_drill(deposit));
         assert_eq!(served.header("Phalanx-Standby"), None);
         drill.wait_for(row, "/balance_cents", total);
-        let after_production = Request::get(&format!("{row}?after={position}"));
+        let after_production = for_drill(Request::get(&format!("{row}?after={position}")));
         assert_eq!(drill.send(&after_production).code(), "position-unknown");
-        let read = drill.ok(&Request::get(row));
+        let read = drill.ok(&Request::get("/v1/cluster"));
         assert_eq!(read.header("Phalanx-Standby"), Some("true"));
         drill.assert_unavailable(&for_drill(Request::get("/readyz")), "not-ready");
         drill.wait_for("/v1/effects?state=pending", "/paused", true);
@@ -69,6 +106,39 @@ fn a_drill_serves_only_those_who_ask_for_it_and_leaves_the_source_alone() {
     standby.take_over_from(&source);
     assert_eq!(balance(&standby, "a"), 25);
     standby.cli(&DRILL).fails(1, "cannot become a drill");
+}
+
+#[test]
+fn without_its_header_a_drill_answers_only_about_itself() {
+    let source = Site::source(1);
+    fund(&source, "a", 5);
+    let drill = source.standby(1);
+    drill.catch_up_with(&source);
+    drill.cli(&DRILL).ok();
+    drill.ok(&for_drill(client::open("practised")));
+    drill.wait_for("/v1/views/accounts/practised", "/balance_cents", 0);
+
+    let document = drill.get("/openapi.json");
+    let paths = document["paths"].as_object().unwrap();
+    let mut served = Vec::new();
+    for (path, _) in paths.iter().filter(|(_, item)| item["get"].is_object()) {
+        let target = path
+            .replace("{type}", "account")
+            .replace("{id}", "practised");
+        let target = target.replace("{view}", "accounts").replace(['{', '}'], "");
+        // With HEAD, a stream that is served ends too.
+        if drill
+            .http()
+            .send_once(&Request::new("HEAD", &target))
+            .status
+            != 503
+        {
+            served.push(path.as_str());
+        }
+    }
+    served.retain(|path| !ABOUT_ITSELF.contains(path));
+    assert!(served.is_empty(), "{served:?}");
+    drill.assert_unavailable(&Request::post("/v1/live", "{}"), "standby");
 }
 
 #[test]
@@ -116,7 +186,13 @@ fn a_drill_beside_a_busy_source_leaves_nothing_out_and_can_be_exported() {
     });
     ran.ok();
     drill.ok(&for_drill(client::open("practised")));
-    assert!(drill.cli(&["export"]).ok().contains("practised"));
+    drill.cli(&["export"]).fails(1, "--in-drill");
+    assert!(
+        drill
+            .cli(&["export", "--in-drill"])
+            .ok()
+            .contains("practised")
+    );
 }
 
 #[test]

@@ -31,28 +31,82 @@ fn delete_backup(source: &Site) {
     fs::rename(folder, source.directory().join("deleted")).unwrap();
 }
 
-#[test]
-fn a_lost_source_takes_no_command_while_it_asks_a_distant_store() {
+/// A source with an account and a standby, whose backup is in a store that can fail.
+fn followed_through_a_store() -> (Site, Site, TestStore) {
     let source = Site::new(1, 1);
     let store = TestStore::serve(&source.store());
-    let mut source = source
+    let source = source
         .with(|setup| store.reached_by(setup).set("BACKUP__URL", store.url()))
         .serving();
     fund(&source, "a", 5);
     let standby = source.standby(1);
+    source.status_when(|it| it["standbys"][0].is_object());
+    (source, standby, store)
+}
+
+#[test]
+fn a_lost_source_takes_no_command_while_it_asks_a_distant_store() {
+    let (mut source, standby, store) = followed_through_a_store();
     lose(&mut source, &standby);
 
-    // An outage of the store stops no cluster.
     store.set_fault(Some(Fault::Hang));
     source.restart();
-    source.ok(&client::deposit("a", 1).key("during-the-outage"));
-    source.kill();
+    source.assert_unavailable(&client::deposit("a", 1), "sealed");
+    source.assert_unavailable(&Request::get("/v1/views/accounts/a"), "sealed");
+    let ready = source.http().send_once(&Request::get("/readyz?verbose"));
+    assert!(ready.text().contains("--standby-lost"), "{}", ready.text());
     store.set_fault(None);
+    source.status_when(|it| it["retired"] == true);
+    source.assert_unavailable(&client::deposit("a", 1), "sealed");
+}
 
-    store.set_latency(Duration::from_millis(300));
+#[test]
+fn a_source_that_starts_without_its_store_serves_once_that_or_an_operator_answers() {
+    let (mut source, standby, store) = followed_through_a_store();
+    let deposit = |key: &str| client::deposit("a", 1).key(key);
+    store.set_fault(Some(Fault::Unavailable));
+    source.restart();
+    source.assert_unavailable(&deposit("answered"), "sealed");
+    store.set_fault(None);
+    source.cluster.wait_ready(1);
+    source.ok(&deposit("answered"));
+
+    store.set_fault(Some(Fault::Unavailable));
+    source.restart();
+    source.assert_unavailable(&deposit("told"), "sealed");
+    (source.cli(&["cluster", "unseal"])).fails(1, "--standby-lost");
+    source.cli(&["cluster", "unseal", "--standby-lost"]).ok();
+    source.ok(&deposit("told"));
+
+    store.set_fault(None);
+    point(&mut source.http(), "back");
+    standby.take_over_from(&source);
+    assert_eq!(balance(&standby, "a"), 7);
+}
+
+#[test]
+fn an_outage_of_the_store_stops_no_cluster_whose_standby_is_forgotten() {
+    let (mut source, standby, store) = followed_through_a_store();
+    drop(standby);
+    source.cli(&["standby", "forget", "standby"]).ok();
+    store.set_fault(Some(Fault::Unavailable));
+    source.restart();
+    source.cluster.wait_ready(1);
+    source.ok(&client::deposit("a", 1).key("during-the-outage"));
+}
+
+#[test]
+fn a_lost_source_takes_no_command_while_its_share_is_away() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    source.status_when(|it| it["standbys"][0].is_object());
+    lose(&mut source, &standby);
+    drop(standby);
+    delete_backup(&source);
     source.restart();
     source.assert_unavailable(&client::deposit("a", 1), "sealed");
-    source.status_when(|it| it["retired"] == true);
+    (source.cli(&["backup", "begin"])).fails(1, "sealed");
 }
 
 #[test]
@@ -90,6 +144,7 @@ fn an_unseal_without_the_backup_needs_a_flag() {
 
     source.cli(&["cluster", "unseal", "--standby-lost"]).ok();
     source.ok(&client::deposit("a", 2));
+    source.cli(&["backup", "begin"]).ok();
     point(&mut source.http(), "again");
 }
 

@@ -285,5 +285,7 @@ fn recover_compares_the_survivor_with_the_backup() {
     recover(survivor, &["--yes", "--accept-stale"]).ok();
     cluster.start(1);
     cluster.wait_ready(1);
+    // The new timeline's backup begins by itself.
+    point(&mut Client::new(cluster.address(1)), "recovered");
     assert_eq!(balance(&mut Client::new(cluster.address(1)), "a-1"), 5);
 }

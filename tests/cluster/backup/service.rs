@@ -54,6 +54,39 @@ fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
     });
 }
 
+#[test]
+fn a_member_that_has_never_led_begins_no_backup_in_place_of_a_lost_one() {
+    let directory = temp_dir();
+    let (store, away) = (
+        directory.path().join("store"),
+        directory.path().join("away"),
+    );
+    let cluster = Cluster::started_with(directory.path(), |setup| {
+        load::patient(setup)
+            .set("CLUSTER__SHARDS", 1)
+            .set("BACKUP__URL", file_url(&store))
+            .set("BACKUP__INTERVAL_S", 3600)
+    });
+    let mut http = cluster.anywhere();
+    client::store(&mut http, &client::open("a-1"));
+    point(&mut http, "opened");
+    fs::rename(store.join("timeline-0"), &away).unwrap();
+    fs::write(store.join("NOT-MOUNTED"), "").unwrap();
+
+    let leader = status_when(&mut http, |_| true)["shards"][0]["leader"].as_u64();
+    let next = leader.unwrap() % 3 + 1;
+    cluster.transfer(0, next);
+    let status = status_when(&mut http, |status| {
+        let row = &status["shards"][0];
+        row["leader"] == next && !(row["stored"].is_null() && row["error"].is_null())
+    });
+    assert!(status.to_string().contains("has vanished"), "{status}");
+    assert!(!store.join("timeline-0").exists());
+
+    fs::rename(away, store.join("timeline-0")).unwrap();
+    point(&mut http, "back");
+}
+
 harness::on_each_cloud!(members_with_one_url_and_a_store_each_fail_until_they_share_one);
 fn members_with_one_url_and_a_store_each_fail_until_they_share_one(cloud: Cloud) {
     let directory = temp_dir();
@@ -85,6 +118,8 @@ fn members_with_one_url_and_a_store_each_fail_until_they_share_one(cloud: Cloud)
         cluster.wait_ready(node);
     }
     let mut http = Client::new(cluster.address(1));
+    // Node 1 has begun no backup in its store if another member was first.
+    client::expect_success(&mut http, &Request::new("POST", "/v1/backup/begin"));
     point(&mut http, "shared");
     status_when(&mut http, |status| status["state"] == "running");
     let home = temp_dir();

@@ -349,6 +349,7 @@ pub struct Client {
     current: usize,
     connection: Option<Connection>,
     patience: Option<Duration>,
+    is_in_drill: bool,
 }
 
 impl Client {
@@ -365,12 +366,19 @@ impl Client {
             current: 0,
             connection: None,
             patience: None,
+            is_in_drill: false,
         }
     }
 
     /// Sets the read timeout.
     pub fn patient_for(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
+        self
+    }
+
+    /// Adds the header that a drill asks for to every request.
+    pub fn in_drill(mut self) -> Self {
+        self.is_in_drill = true;
         self
     }
 
@@ -397,7 +405,10 @@ impl Client {
         if let Some(patience) = self.patience {
             connection.set_read_timeout(patience)?;
         }
-        let response = connection.send(request)?;
+        let response = match self.is_in_drill {
+            true => connection.send(&request.clone().header("Phalanx-Drill", "true"))?,
+            false => connection.send(request)?,
+        };
         let closing = response
             .header("Connection")
             .is_some_and(|value| value.eq_ignore_ascii_case("close"));

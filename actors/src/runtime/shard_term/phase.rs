@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use tokio::sync::watch;
+
 use super::Services;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::Failure;
@@ -29,6 +31,8 @@ pub(crate) struct TermPhase {
     pub(crate) current: Phase,
     /// The sequence number of the record that set `current`; 0 if there is no such record.
     pub(crate) sequence: u64,
+    /// Present if `current` is sealed only because the node is held.
+    hold: Option<watch::Receiver<bool>>,
 }
 
 impl TermPhase {
@@ -46,15 +50,35 @@ impl TermPhase {
             }
             None => Phase::default(),
         };
-        let current = match current {
-            Phase::Serving { seal, promotion } if services.has_successor => Phase::Sealed {
-                seal: seal + 1,
-                promotion,
-            },
-            other => other,
+        let (current, hold) = match current {
+            Phase::Serving { seal, promotion } if *services.is_held.borrow() => {
+                let seal = seal + 1;
+                (
+                    Phase::Sealed { seal, promotion },
+                    Some(services.is_held.clone()),
+                )
+            }
+            other => (other, None),
         };
         let sequence = record.map_or(0, |it| it.first_sequence);
-        Ok(Self { current, sequence })
+        Ok(Self {
+            current,
+            sequence,
+            hold,
+        })
+    }
+
+    /// Completes when the hold that seals this term ends, which must end the term. Without one, never completes.
+    pub(crate) fn released(&self) -> impl Future<Output = ()> + use<> {
+        let hold = self.hold.clone();
+        async move {
+            if let Some(mut hold) = hold
+                && hold.wait_for(|is_held| !is_held).await.is_ok()
+            {
+                return;
+            }
+            std::future::pending::<()>().await;
+        }
     }
 
     pub(crate) fn require_serving(&self) -> Result<(), Failure> {

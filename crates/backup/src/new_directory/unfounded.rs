@@ -13,9 +13,12 @@ use phalanx_cluster::membership::refusal::FoundingRefusal;
 use phalanx_journal::Journal;
 
 use super::{DirectoryError, FORMAT, LOCK, io_error};
+use crate::url_mark;
 
 /// The names, without extensions, of the files that a node writes before it has a log.
-const OWN_FILES: [&str; 17] = [
+const OWN_FILES: [&str; 19] = [
+    url_mark::FOLLOWED,
+    url_mark::USED,
     "ballast",
     "builds",
     "db",

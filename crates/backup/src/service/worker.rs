@@ -21,14 +21,14 @@ use super::leaders::Leaders;
 use super::purging;
 use super::sharing::Sharing;
 use super::slot::Slot;
-use super::used_directory::UsedDirectory;
 use crate::error::BackupError;
 use crate::manifest::{Manifest, update_facts};
-use crate::objects::ShardFolder;
+use crate::objects::{ShardFolder, TIMELINE_PREFIX};
 use crate::shipper::Shipper;
 use crate::standbys::{Shipped, SourceFolder};
 use crate::store::Store;
 use crate::upkeep::Upkeep;
+use crate::url_mark::UrlMark;
 
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -40,12 +40,19 @@ const CHECK_INTERVALS: u32 = 6;
 const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 /// Maximum pause after a failed check.
 const MAX_RECHECK_PAUSE: Duration = Duration::from_secs(10);
+/// The object in the timeline's folder that lets a vanished backup begin again.
+const BEGUN: &str = ".begun";
+const BEGUN_TEXT: &str =
+    "`phalanx backup begin` has started this backup. This object holds no data.\n";
 
 /// Backup state shared by a node's shards.
 #[derive(Debug)]
 pub(super) struct Worker {
     pub(super) store: Store,
-    pub(super) used_directory: UsedDirectory,
+    /// Whether the cluster has begun a backup in `store`.
+    pub(super) used: UrlMark,
+    /// Whether a standby is registered there.
+    pub(super) followed: UrlMark,
     pub(super) interval: Duration,
     pub(super) cluster: String,
     pub(super) timeline: Timeline,
@@ -185,13 +192,8 @@ impl Worker {
         {
             return Ok(shipper);
         }
-        // A sealed cluster begins no backup. So an unseal can take the manifest as proof that this is the store in which
-        // a successor would be named.
-        let manifest = Manifest::name(self.timeline.start());
-        if slot.is_sealed.load(Ordering::Relaxed) && !self.store.exists(&manifest).await? {
-            return Err(BackupError::Sealed {
-                url: self.store.url().to_owned(),
-            });
+        if !(self.store.exists(&Manifest::name(self.timeline.start()))).await? {
+            Box::pin(self.allow_manifest(slot)).await?;
         }
         let (folder, feed) = (self.folder(slot.shard), Arc::clone(&slot.feed));
         let layout = self.leaders.router.layout();
@@ -200,7 +202,7 @@ impl Worker {
         let resumed = Shipper::resume(folder, feed, &self.cluster, layout, promoted_us, facts);
         let shipper = Box::pin(resumed).await?;
         Box::pin(update_facts(&self.store, self.timeline.start(), facts)).await?;
-        self.used_directory.mark_used(&self.store).await;
+        self.mark_used().await;
         let position = shipper.position();
         let before = slot.last_progress().stored;
         let is_lost = before > Some(position);
@@ -221,6 +223,47 @@ impl Worker {
             slot.purge.notify_one();
         }
         Ok(shipper)
+    }
+
+    /// Fails unless a missing manifest may be written: for the first backup at this URL, for a backup that has lost
+    /// only its manifest, or on an operator's word. Any other place may be the disk under a share that has gone away.
+    async fn allow_manifest(&self, slot: &Slot) -> Result<(), BackupError> {
+        // A sealed cluster begins no backup. So an unseal can take the manifest as proof that this is the store in which
+        // a successor would be named.
+        if slot.is_sealed.load(Ordering::Relaxed) {
+            let url = self.store.url().to_owned();
+            return Err(BackupError::Sealed { url });
+        }
+        if !self.used.is_set() {
+            return Ok(());
+        }
+        // Any later object may be a stray, which was in flight when the share went away.
+        let (first, mut is_allowed) = (format!("{:020}", 1), false);
+        let visit = |name: &str| is_allowed |= name == BEGUN || name.starts_with(&first);
+        self.store
+            .list(&self.timeline_folder(), None, visit)
+            .await?;
+        match is_allowed {
+            true => Ok(()),
+            false => Err(self.store.vanished()),
+        }
+    }
+
+    /// Records in the store that the leaders may begin a backup there.
+    pub(super) async fn begin(&self) -> Result<(), BackupError> {
+        self.store.create_folder(self.timeline_folder()).await?;
+        let name = format!("{}/{BEGUN}", self.timeline_folder());
+        self.store.replace(&name, BEGUN_TEXT.into()).await
+    }
+
+    fn timeline_folder(&self) -> String {
+        format!("{TIMELINE_PREFIX}{}", self.timeline.start())
+    }
+
+    /// Remembers that the cluster has a backup at this URL.
+    pub(super) async fn mark_used(&self) {
+        self.store.require_directory();
+        self.used.set(true).await;
     }
 
     /// Awaits `step`, and reports it if it stalls. The step is not cancelled, because a slow upload could then never

@@ -1,5 +1,5 @@
-//! Support for a backup in a local directory: removes partial writes, and checks that the directory still exists. The
-//! check is needed because a write would silently recreate a missing directory.
+//! Support for a backup in a local directory: removes partial writes, and checks that the directory is still there. A
+//! write would silently recreate a missing directory, or fill the mount point of a share that has gone away.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -16,6 +16,8 @@ pub(super) struct Directory {
     path: PathBuf,
     /// Whether this node has seen the directory. Until then, a write may create it.
     has_existed: AtomicBool,
+    /// Whether the directory is known to hold a backup, so that it cannot be empty.
+    is_used: AtomicBool,
 }
 
 impl Directory {
@@ -23,36 +25,53 @@ impl Directory {
         Self {
             path: path.to_owned(),
             has_existed: AtomicBool::new(path.is_dir()),
+            is_used: AtomicBool::new(false),
         }
     }
 
     pub(super) fn require(&self) {
-        self.has_existed.store(true, Ordering::Release);
+        self.is_used.store(true, Ordering::Release);
     }
 
-    /// Fails if the directory has vanished, or if fstab puts it on a volume that is not mounted. Mounting that volume
+    /// Fails if the directory has vanished or been emptied, or if fstab puts it on a volume that is not mounted. Mounting that volume
     /// later would hide the objects written until then. A non-empty directory always passes, because the fstab entry
     /// may be obsolete. This call does blocking I/O.
-    pub(super) fn check(&self) -> Result<(), BackupError> {
-        // Load the flag before calling `read_dir`. Otherwise another thread could create the directory and set the flag
+    pub(super) fn check(&self, url: &str) -> Result<(), BackupError> {
+        // Load the flags before calling `read_dir`. Otherwise another thread could create the directory and set a flag
         // in between, and the directory would seem to have vanished.
-        let has_existed = self.has_existed.load(Ordering::Acquire);
+        let is_used = self.is_used.load(Ordering::Acquire);
+        let has_existed = is_used || self.has_existed.load(Ordering::Acquire);
         let has_content = self.path.read_dir().map(|mut it| it.next().is_some());
         if !matches!(has_content, Ok(true))
             && let Some(point) = mounts::unmounted_above(&self.path)
         {
             return Err(BackupError::Unmounted { point });
         }
-        match has_content {
-            Ok(_) => self.has_existed.store(true, Ordering::Release),
-            Err(error) if has_existed && error.kind() == ErrorKind::NotFound => {
-                let path = self.path.clone();
-                return Err(BackupError::Vanished { path });
+        let has_vanished = match has_content {
+            Ok(has_content) => {
+                self.has_existed.store(true, Ordering::Release);
+                is_used && !has_content
             }
-            // Either a write will create the directory, or the request that follows will report the error.
-            Err(_) => {}
+            // Otherwise a write will create the directory, or the request that follows will report the error.
+            Err(error) => has_existed && error.kind() == ErrorKind::NotFound,
+        };
+        match has_vanished {
+            true => Err(BackupError::Vanished {
+                url: url.to_owned(),
+            }),
+            false => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Creates a folder, also in a directory that has vanished, which then passes [`Self::check`] again. Blocking.
+    pub(super) fn create_folder(&self, folder: &str, url: &str) -> Result<(), BackupError> {
+        if let Err(unmounted @ BackupError::Unmounted { .. }) = self.check(url) {
+            return Err(unmounted);
+        }
+        fs::create_dir_all(self.path.join(folder)).map_err(|source| BackupError::Directory {
+            path: self.path.clone(),
+            source,
+        })
     }
 
     /// Closes the timelines' folders to other users, if this user can. A folder is created with its manifest, and so is

@@ -155,8 +155,8 @@ pub(super) enum Refusal {
     #[error("a standby has taken over from this cluster, which therefore stays sealed")]
     Retired,
     #[error(
-        "the backup in which a successor would be named is not at backup.url, so a standby may have taken over. Put \
-         that backup back. If you are sure that no standby serves in this cluster's place, pass --standby-lost"
+        "the backup in which a successor would be named does not answer at backup.url, so a standby may have taken over. \
+         Bring that backup back. If you are sure that no standby serves in this cluster's place, pass --standby-lost"
     )]
     BackupLost,
     #[error("this cluster is not a standby")]

@@ -20,6 +20,7 @@ use crate::standbys::{StandbyState, SwitchFinding};
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_SHARDS: usize = 32;
 const PUSH_TIMEOUT: Duration = Duration::from_millis(500);
+const MAY_SERVE_PROTOCOL: u32 = 12;
 
 /// A call to the leader of shard 0.
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,6 +49,8 @@ pub(super) enum MemberCall {
     RefreshRole(#[serde(skip)] Reply<(), Json>),
     Blockers(#[serde(skip)] Reply<Vec<String>, Json>),
     PauseReads(#[serde(skip)] Reply<(), Json>),
+    /// Whether the member knows of a standby, and may serve all the same. Needs protocol 12.
+    MayServe(#[serde(skip)] Reply<bool, Json>),
 }
 
 impl ServiceCall for MemberCall {
@@ -115,6 +118,15 @@ pub(super) async fn tell_members(router: &Router, call: fn(Reply<(), Json>) -> M
     join_all(calls).await;
 }
 
+/// Whether any other member answers [`MemberCall::MayServe`] with yes.
+pub(super) async fn may_a_peer_serve(router: &Router) -> bool {
+    let mut peers = router.reached_peers();
+    peers.retain(|peer| router.peer_protocol(*peer) >= Some(MAY_SERVE_PROTOCOL));
+    let ask = |peer| router.ask_member(peer, 0, MemberCall::MayServe, PUSH_TIMEOUT);
+    let answers = join_all(peers.into_iter().map(ask)).await;
+    answers.into_iter().flatten().any(|may_serve| may_serve)
+}
+
 /// Runs `work` for a bounded number of shards at once, and returns all results in order.
 pub(super) fn for_shards<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
     shards: Range<ShardId>,
@@ -126,4 +138,16 @@ pub(super) fn for_shards<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
 
 pub(super) fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_calls_to_a_member_keep_their_bytes() {
+        let json = r#"["RefreshRole","Blockers","PauseReads","MayServe"]"#;
+        let calls: Vec<MemberCall> = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&calls).unwrap(), json);
+    }
 }

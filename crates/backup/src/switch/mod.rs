@@ -59,7 +59,7 @@ use self::lag::seconds_since;
 use self::monitor::MonitorError;
 pub use self::objections::WAIVABLE;
 pub use self::registration::{StandbyError, inheritance, register};
-pub use self::retirement::look_for_successor;
+pub use self::retirement::{HELD, look_for_successor};
 use self::retirement::{is_retired, seal_of};
 use self::role::RoleCache;
 pub use self::role::load_role;
@@ -325,7 +325,8 @@ impl Switch {
     async fn run(self: Arc<Self>, backup_interval_s: u64) {
         let watching = async {
             if self.backup.url().is_some() {
-                Box::pin(self.source.watch(backup_interval_s)).await;
+                let (source, interval_s) = (&self.source, backup_interval_s);
+                Box::pin(join(source.watch(interval_s), source.ask_peers())).await;
             }
         };
         let watching = join(watching, Box::pin(self.await_source_policy()));
@@ -434,6 +435,7 @@ impl Switch {
                 Box::pin(self.role.refresh(true)).await?;
                 reply.with(())
             }
+            MemberCall::MayServe(reply) => reply.with(self.source.may_serve()),
             MemberCall::PauseReads(reply) => {
                 self.backup.timeline().pause_standby_reads(READ_PAUSE);
                 reply.with(())

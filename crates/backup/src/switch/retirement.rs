@@ -1,8 +1,10 @@
 //! Keeps a source that has a successor from ever serving again.
 //!
-//! A starting node looks for a successor before it leads any shard. A source that has found one in its own backup
+//! A starting node looks for a successor before it leads any shard. If it knows of a standby and gets no answer, it is
+//! *held*: its shards act as sealed. A source that has found a successor in its own backup
 //! *retires*: it seals its shards with a number that no unseal reaches, so the backup is no longer needed.
 
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -18,14 +20,22 @@ use crate::follower::{LastCopied, first_copied};
 use crate::manifest::Manifest;
 use crate::standbys::{CurrentSeal, RETIRED, SourceFolder};
 use crate::store::Store;
+use crate::url_mark::{FOLLOWED, UrlMark};
 
-/// How long a store may delay the start of a node. An outage of the backup must not stop a cluster.
+/// Why a node is held, and the way on.
+pub const HELD: &str = "a standby may have taken over, so this node serves nothing until its backup or a running member \
+                        says that none has. Repair the backup's store; or make sure that no standby serves, and run \
+                        `phalanx cluster unseal --standby-lost`";
+
+/// How long a store may delay the start of a node.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 const LOG_PAGE_BYTES: usize = 1 << 20;
 
 /// Looks for this cluster's successor in its own backup, and in the backup that `standby.from` names. If there is one,
-/// notes it in `timeline`, so that this process serves no shard.
+/// notes it in `timeline`, so that this process serves no shard. Holds the node if a standby is registered in its own
+/// backup, and that does not answer.
 pub async fn look_for_successor(
+    data_dir: &Path,
     own: Option<&Store>,
     followed: Option<&Store>,
     timeline: &Timeline,
@@ -37,8 +47,13 @@ pub async fn look_for_successor(
     let start = timeline.start();
     let named = async {
         let folder = SourceFolder::new(own?, start);
-        let current = in_time(Box::pin(folder.current_seal())).await?;
-        Some(current.successor?.timeline)
+        let has_standby = UrlMark::open(data_dir, FOLLOWED, &folder.store).is_set();
+        let named = in_time(Box::pin(find_named(&folder, has_standby))).await;
+        if named.is_none() && has_standby {
+            phalanx_base::error!("{HELD}");
+            timeline.hold();
+        }
+        named?
     };
     let descended = async { in_time(Box::pin(find_descendant(followed?, start, journal))).await? };
     let (named, descended) = join(named, descended).await;
@@ -57,8 +72,17 @@ async fn in_time<T>(read: impl Future<Output = Result<T, BackupError>>) -> Optio
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the store did not answer in time".to_owned(),
     };
-    phalanx_base::warn!(%error, "failed to check whether a standby has taken over; starting anyway");
+    phalanx_base::warn!(%error, "failed to check whether a standby has taken over");
     None
+}
+
+/// The timeline of the successor that the backup names.
+async fn find_named(folder: &SourceFolder, has_standby: bool) -> Result<Option<u64>, BackupError> {
+    let successor = folder.current_seal().await?.successor;
+    if successor.is_none() && has_standby && !folder.has_manifest().await? {
+        return Err(folder.store.vanished());
+    }
+    Ok(successor.map(|it| it.timeline))
 }
 
 /// Finds a timeline in `store` that began as a standby of timeline `start`. Many clusters are on timeline 0, so one

@@ -20,13 +20,15 @@ use phalanx_cluster::routing::Router;
 use tokio::time::{Instant, timeout};
 
 use super::api::{Refusal, Registered, Seal, SealRequest, SwitchError};
-use super::calls::{CHANGE_TIMEOUT, for_shards, left, push_role};
+use super::calls::{CHANGE_TIMEOUT, for_shards, left, may_a_peer_serve, push_role};
 use super::lag::seconds_since;
 use super::retirement::{due_change, is_retired, next_seal, seal_of};
 use super::{Host, TICK_INTERVAL, gauges};
 use crate::catalog::is_point_name;
+use crate::error::BackupError;
 use crate::service::Backup;
 use crate::standbys::{CurrentSeal, Pulse, SourceFolder, Standby, StandbyState};
+use crate::url_mark::UrlMark;
 
 /// The store is read every `backup.interval_s`, but at least this often. Each read is followed by a pulse, for which a
 /// standby waits at most 25 s.
@@ -34,6 +36,10 @@ const MAX_POLL_INTERVAL_S: u64 = 10;
 /// How long a seal waits to learn whether the backup that names a successor is this cluster's own.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 const SHIPPING_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a held node asks the other members whether it may serve.
+const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the shards of a released cluster may take to serve. One that is still sealed then has a seal in its log.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Source {
@@ -120,6 +126,19 @@ impl Source {
         if self.is_replaced(&shards) {
             return Err(Refusal::Retired.into());
         }
+        if self.backup.timeline().is_held() {
+            if !is_standby_lost {
+                return Err(Refusal::BackupLost.into());
+            }
+            self.release("an operator");
+            if timeout(RELEASE_TIMEOUT, self.serving(deadline))
+                .await
+                .is_ok()
+            {
+                push_role(&self.router).await;
+                return Ok(());
+            }
+        }
         match self.folder() {
             Err(_) if is_standby_lost => {}
             folder => {
@@ -127,7 +146,11 @@ impl Source {
                 if !is_standby_lost && !self.backup.is_own().await? {
                     return Err(Refusal::BackupLost.into());
                 }
-                if let Some(successor) = folder.unseal(seal).await?.successor {
+                let successor = match folder.unseal(seal).await {
+                    Err(BackupError::Vanished { .. }) if is_standby_lost => None,
+                    current => current?.successor,
+                };
+                if let Some(successor) = successor {
                     return Err(Refusal::HasSuccessor(successor).into());
                 }
             }
@@ -136,6 +159,55 @@ impl Source {
         self.change_all(PhaseChange::Unseal(seal), deadline).await?;
         phalanx_base::info!(seal, "unsealed the cluster");
         Ok(())
+    }
+
+    /// Waits until no shard is sealed.
+    async fn serving(&self, deadline: Instant) {
+        while !(self.phases(deadline).await).is_ok_and(|shards| highest_seal(&shards).is_none()) {
+            tokio::time::sleep(HOLD_POLL_INTERVAL).await;
+        }
+    }
+
+    fn release(&self, witness: &str) {
+        if self.backup.timeline().release() {
+            phalanx_base::info!("{witness} says that no standby has taken over; serving");
+        }
+    }
+
+    /// Whether a held member can rely on this one. A node that has never heard of a standby was not held at its start,
+    /// whatever the backup says, so it proves nothing.
+    pub(super) fn may_serve(&self) -> bool {
+        let has_standby = self.backup.followed().is_some_and(UrlMark::is_set);
+        has_standby && !self.backup.timeline().is_held() && self.successor().is_none()
+    }
+
+    /// Ends this node's hold once another member may serve, so that a restart in a running cluster needs no store.
+    pub(super) async fn ask_peers(&self) {
+        while self.backup.timeline().is_held() && self.successor().is_none() {
+            if may_a_peer_serve(&self.router).await {
+                self.release("another member");
+            }
+            tokio::time::sleep(HOLD_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Call this when the store has answered. Remembers for the next start whether a standby is registered, and ends
+    /// or confirms a hold.
+    async fn note_answer(&self, folder: &SourceFolder) {
+        let has_standby = !self.standbys.lock().is_empty();
+        let Some(mark) = self.backup.followed() else {
+            return;
+        };
+        if !has_standby && mark.is_set() && !matches!(folder.has_manifest().await, Ok(true)) {
+            return;
+        }
+        let timeline = self.backup.timeline();
+        match self.successor() {
+            Some(successor) if timeline.is_held() => timeline.set_successor(successor),
+            Some(_) => {}
+            None => self.release("the backup"),
+        }
+        mark.set(has_standby).await;
     }
 
     pub(super) async fn forget(&self, name: &str) -> Result<(), SwitchError> {
@@ -230,12 +302,13 @@ impl Source {
             (self.backup).set_has_standbys(!it.is_empty() && self.successor().is_none());
             *self.standbys.lock() = it;
         });
-        // Log only damaged objects. The tasks that upload the backup already report store outages.
-        if let Err(error) = current.and(standbys)
-            && error.is_damage()
-            && self.throttle.should_log("damage")
-        {
-            phalanx_base::warn!(%error, "failed to read from the backup which standbys are registered, or whether one has taken over");
+        match current.and(standbys) {
+            Ok(()) => Box::pin(self.note_answer(&folder)).await,
+            // Log only damaged objects. The tasks that upload the backup already report store outages.
+            Err(error) if error.is_damage() && self.throttle.should_log("damage") => {
+                phalanx_base::warn!(%error, "failed to read from the backup which standbys are registered, or whether one has taken over");
+            }
+            Err(_) => {}
         }
     }
 
@@ -288,20 +361,20 @@ impl Source {
         standbys.iter().map(|it| describe(it, now)).collect()
     }
 
-    /// Polls the store while this node leads any shard, and seals or unseals the shards that it leads to match the
-    /// store. Runs until cancelled.
+    /// Polls the store, and seals or unseals the shards that this node leads to match it. A node that leads none polls
+    /// too, because it may lead after its next start. Runs until cancelled.
     pub(super) async fn watch(&self, interval_s: u64) {
         let (router, mut ticks) = (&self.router, AlignedInterval::every(TICK_INTERVAL));
         let interval_s = interval_s.min(MAX_POLL_INTERVAL_S);
-        let mut next_poll = Instant::now();
+        let (mut next_poll, mut was_leading) = (Instant::now(), false);
         loop {
             ticks.next().await;
             let led = (0..router.shards()).filter_map(|shard| router.local_leadership(shard));
             let led: Vec<Phase> = led.map(|it| it.phase().clone()).collect();
-            if led.is_empty() {
+            if !was_leading && !led.is_empty() {
                 next_poll = Instant::now();
-                continue;
             }
+            was_leading = !led.is_empty();
             // During a switch, look at every tick: the operator may delete the backup soon after it.
             let is_switching = led
                 .iter()

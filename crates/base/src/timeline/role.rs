@@ -55,6 +55,7 @@ pub(super) struct SharedRole {
     changes: watch::Sender<Mode>,
     reads_paused_until: RwLock<Option<Instant>>,
     successor: OnceLock<u64>,
+    is_held: watch::Sender<bool>,
 }
 
 impl Default for SharedRole {
@@ -66,6 +67,7 @@ impl Default for SharedRole {
             changes: watch::Sender::new(Mode::Serving),
             reads_paused_until: RwLock::default(),
             successor: OnceLock::new(),
+            is_held: watch::Sender::new(false),
         }
     }
 }
@@ -106,17 +108,40 @@ impl Timeline {
         }
     }
 
-    /// Notes the timeline of a standby that has taken over. Call it before the shards start.
+    /// Makes this node's shards act as sealed, because a standby may have taken over. Call it before they start.
     #[doc(hidden)]
-    pub fn set_successor(&self, successor: u64) {
-        self.0.role.successor.get_or_init(|| successor);
+    pub fn hold(&self) {
+        self.0.role.is_held.send_replace(true);
         self.set_role(ClusterRole {
             mode: Mode::Sealed,
             ..ClusterRole::clone(&self.role())
         });
     }
 
-    /// The successor that this node found when it started.
+    /// Ends the hold, unless a successor is known. Returns whether this call ended it.
+    #[doc(hidden)]
+    pub fn release(&self) -> bool {
+        self.successor().is_none() && self.0.role.is_held.send_replace(false)
+    }
+
+    #[doc(hidden)]
+    pub fn is_held(&self) -> bool {
+        *self.0.role.is_held.borrow()
+    }
+
+    #[doc(hidden)]
+    pub fn watch_hold(&self) -> watch::Receiver<bool> {
+        self.0.role.is_held.subscribe()
+    }
+
+    /// Notes the timeline of a standby that has taken over, which makes the hold final.
+    #[doc(hidden)]
+    pub fn set_successor(&self, successor: u64) {
+        self.0.role.successor.get_or_init(|| successor);
+        self.hold();
+    }
+
+    /// The successor that this node found before it served.
     #[doc(hidden)]
     pub fn successor(&self) -> Option<u64> {
         self.0.role.successor.get().copied()

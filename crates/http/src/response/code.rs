@@ -429,13 +429,14 @@ codes! {
         "Retry as Retry-After says. If the error persists, check the node's log.";
     Standby "standby" SERVICE_UNAVAILABLE true NotApplied
         "The cluster is a standby"
-        "This cluster copies another, or is a drill and the request lacks `Phalanx-Drill: true`. Until it is promoted it serves only views, histories and events, and \
-         refuses positions and stream ids from its source."
+        "This cluster copies another. Until it is promoted it serves only views, histories and events, and refuses \
+         positions and stream ids from its source. Or it is a drill, which serves no data without `Phalanx-Drill: true`."
         "Send the request to the active cluster. During a switch, try both in turn, with the same \
          Idempotency-Key and positions.";
     Sealed "sealed" SERVICE_UNAVAILABLE true NotApplied
         "The cluster is sealed"
-        "The cluster serves neither commands nor reads, because a standby is taking over or has done so."
+        "The cluster serves neither commands nor reads, because a standby is taking over or has done so. A cluster \
+         with a standby also starts sealed, until its backup says that none has taken over."
         "Send the request to the new cluster, with the same Idempotency-Key and positions. Until that cluster has \
          taken over, an operator can cancel the switch with `phalanx cluster unseal`.";
     RetryableRejection "retryable-rejection" SERVICE_UNAVAILABLE true NotApplied

@@ -38,7 +38,7 @@ fn record_a_fixture() {
     drill.cli(&["standby", "promote", "--drill"]).ok();
     drill.ok(&for_drill(client::deposit("a", 2).key("practised")));
     drill.wait_for(ROW, "/balance_cents", 3);
-    recording.save_answers(&drill.get(ROW));
+    recording.save_answers(&drill.ok(&for_drill(Request::get(ROW))).json());
     drill.cluster.stop(1);
     source.cluster.stop(1);
     recording.save_archives(&["data", "backup"]);
@@ -50,8 +50,9 @@ fn a_drill_keeps_its_writes_and_stays_a_drill() {
     let mut drill = standby_in(directory.path());
     drill.restart();
     drill.wait_for(ROW, "/balance_cents", 3);
-    assert_keeps(&drill.get(ROW), &row, "row");
+    assert_keeps(&drill.ok(&for_drill(Request::get(ROW))).json(), &row, "row");
 
+    drill.assert_unavailable(&Request::get(ROW), "standby");
     drill.assert_unavailable(&client::deposit("a", 100), "standby");
     assert_refused(&drill.send(&promote_request(1)), "not-a-standby");
     drill.ok(&for_drill(client::deposit("a", 4).key("continued")));

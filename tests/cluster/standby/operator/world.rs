@@ -349,6 +349,7 @@ impl World {
         }
         self.separate();
         if is_rewritten {
+            self.source.cli(&["backup", "begin"]).ok();
             self.point();
             self.excuses.separation = false;
         }
@@ -446,7 +447,7 @@ impl World {
     fn assert_holds(&self, histories: &[Vec<Deposit>], least: usize) {
         let held = [0, 1].map(|amount| {
             let id = account(amount);
-            let held = inbox::amounts(&mut self.standby.http(), &id);
+            let held = inbox::amounts(&mut self.standby.http().in_drill(), &id);
             (id, held)
         });
         let fits = |history: &Vec<Deposit>| {

@@ -134,11 +134,11 @@ impl Site {
         Ran::asking(self.address(), arguments)
     }
 
-    /// Waits until the answer to a GET has this value at a JSON pointer.
+    /// Waits until the answer to a GET has this value at a JSON pointer. A drill answers too.
     #[track_caller]
     pub fn wait_for(&self, target: &str, pointer: &str, wanted: impl Into<Value>) {
         let wanted: Value = wanted.into();
-        let (mut http, mut last) = (self.http(), Value::Null);
+        let (mut http, mut last) = (self.http().in_drill(), Value::Null);
         let found = wait::poll(SOON, || {
             last = http.try_send(&Request::get(target)).ok()?.json();
             (last.pointer(pointer) == Some(&wanted)).then_some(())

@@ -1,8 +1,8 @@
-//! `/v1/backup`: backup status and named restore points.
+//! `/v1/backup`: backup status, named restore points, and a new backup in place of a lost one.
 
 use axum::extract::State;
 use http::StatusCode;
-use phalanx_backup::{Backup, Point, PointError, Status, is_point_name};
+use phalanx_backup::{Backup, BeginError, Point, PointError, Status, is_point_name};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -39,6 +39,17 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .reply::<Point>(201, "The restore point exists, and the backup holds every command acknowledged before \
                 it.")
             .problems(&[409, 503, 504]),
+        Endpoint::post("/v1/backup/begin", begin)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "beginBackup",
+                Tag::OPERATION,
+                "Begin a new backup in place of one that has vanished",
+            )
+            .details("The leaders copy the whole log to what `backup.url` now names, so make sure that any share is \
+                mounted. The old restore points do not come back. A backup that is there stays as it is.")
+            .reply::<Status>(200, "The backup's status, which may be `failing` for a few more seconds.")
+            .problems(&[400, 409, 503, 504]),
     ]
 }
 
@@ -58,6 +69,25 @@ impl RequestBody for NewPoint {
 async fn status(State(app): AppState, _: NoQuery) -> Answered {
     let status = find(&app)?.status(app.limits.answer_within()).await;
     rendered(&status.map_err(Problem::from)?)
+}
+
+async fn begin(State(app): AppState, no_query: NoQuery) -> Answered {
+    let begun = tokio::time::timeout(app.limits.answer_within(), find(&app)?.begin()).await;
+    let begun = begun.map_err(|_| {
+        let detail = "timed out waiting for the store; repeating the request is safe";
+        Problem::new(Code::OutcomeUnknown, detail)
+    })?;
+    begun.map_err(|error| {
+        let detail = error.to_string();
+        match error {
+            BeginError::Off => {
+                Problem::new(Code::BackupRefused, detail).with("rejection", "backup-off")
+            }
+            BeginError::Sealed => Problem::new(Code::Sealed, detail),
+            BeginError::Store(_) => Problem::new(Code::OutcomeUnknown, detail),
+        }
+    })?;
+    status(State(app), no_query).await
 }
 
 /// Answers once the new restore point is usable.

@@ -1,5 +1,5 @@
-//! Keeps production's clients away from a standby that was promoted for a drill. They may know its URL, so it acts as
-//! a standby for every request that lacks `Phalanx-Drill: true`.
+//! Keeps production's clients away from a standby that was promoted for a drill. They may know its URL, so it gives no
+//! data to a request that lacks `Phalanx-Drill: true`.
 
 use http::{HeaderMap, request};
 use phalanx_base::timeline::Mode;
@@ -8,7 +8,7 @@ use super::mode;
 use crate::api::app::App;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::routes::{Permission, Rules};
+use crate::routes::Rules;
 
 /// The routes that manage the cluster itself. They change no data, and send nothing.
 const MANAGEMENT: [&str; 5] = [
@@ -19,8 +19,11 @@ const MANAGEMENT: [&str; 5] = [
     "/v1/stream-tickets",
 ];
 
-const REFUSAL: &str =
-    "this cluster is a drill, and serves this request only with the header `Phalanx-Drill: true`";
+/// The endings of the operators' routes that quote events, messages or commands.
+const QUOTING: [&str; 4] = ["/audit", "/dead-letters", "/logs", "/parked"];
+
+const REFUSAL: &str = "this cluster is a drill, and serves this request only with the header `Phalanx-Drill: true`, which \
+                       the command line sends with --in-drill";
 
 /// Whether the cluster is a drill, and the request is not meant for one.
 pub(crate) fn is_unaware(app: &App, headers: &HeaderMap) -> bool {
@@ -33,26 +36,15 @@ pub(crate) fn is_unaware(app: &App, headers: &HeaderMap) -> bool {
 
 /// Call this after [`mode::check`], so that a request during the promotion fails one of the two.
 pub(crate) fn check(app: &App, rules: &Rules, parts: &request::Parts) -> Result<(), Problem> {
-    match is_unaware(app, &parts.headers) && !is_harmless(rules, parts) {
+    match is_unaware(app, &parts.headers) && !is_harmless(rules) {
         true => Err(Problem::new(Code::Standby, REFUSAL)),
         false => Ok(()),
     }
 }
 
-fn is_harmless(rules: &Rules, parts: &request::Parts) -> bool {
-    if !mode::uses_data(rules) {
-        return rules.is_read_only || MANAGEMENT.iter().any(|it| rules.template.starts_with(it));
-    }
-    let is_served = match rules.permission {
-        Permission::State => {
-            let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-            pairs.any(|it| it.starts_with("at_sequence=") || it.starts_with("as_of="))
-        }
-        Permission::OperateOnData => rules.is_read_only,
-        // The application's handler may send commands.
-        Permission::Route(_) => false,
-        _ => mode::is_served_by_standby(rules),
-    };
-    // A drill falls ever further behind production.
-    is_served && !parts.headers.contains_key("phalanx-max-lag")
+fn is_harmless(rules: &Rules) -> bool {
+    let gives_data =
+        mode::uses_data(rules) || QUOTING.iter().any(|it| rules.template.ends_with(it));
+    let is_management = MANAGEMENT.iter().any(|it| rules.template.starts_with(it));
+    !gives_data && (rules.is_read_only || is_management)
 }

@@ -55,7 +55,7 @@ pub(super) fn uses_data(rules: &Rules) -> bool {
 
 /// Whether a standby serves the endpoint. `State` and `Route` endpoints are allowed, because their handlers refuse
 /// fresh reads themselves.
-pub(super) fn is_served_by_standby(rules: &Rules) -> bool {
+fn is_served_by_standby(rules: &Rules) -> bool {
     matches!(
         rules.role,
         NodeRole::Events | NodeRole::Views | NodeRole::ViewChanges

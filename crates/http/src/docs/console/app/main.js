@@ -1,6 +1,6 @@
 // The frame around the views: sign-in, navigation, and routing.
 
-import { authentication, describe, hasToken, setToken } from "../lib/api.js";
+import { authentication, describe, enterDrill, hasToken, setToken } from "../lib/api.js";
 import { h, patch, replace, svg } from "../lib/dom.js";
 import { toasts } from "../lib/feedback.js";
 import { zone } from "../lib/format.js";
@@ -71,7 +71,9 @@ let isTouched = false;
 
 const reopen = h("button", { type: "button", class: "small" }, "Refresh this page");
 const outdated = notice("info", "A deployment has changed the types or views. ", reopen);
+const enter = h("button", { type: "button", class: "small" }, "Enter the drill");
 const banners = {
+  drill: notice("warn", "This cluster is a drill, and its data is not production's. ", enter),
   standby: notice("info", "This cluster is a standby. It serves views and history, and takes no commands until it is promoted."),
   sealed: notice("warn", "This cluster is sealed. It refuses commands and reads, so that its standby can take over."),
 };
@@ -93,8 +95,9 @@ function showHealth() {
 }
 
 function showBanner() {
+  const isDrill = monitor.status.readiness?.checks?.some(({ check }) => check === "drill");
   for (const [mode, banner] of Object.entries(banners)) {
-    if (mode !== idleMode()) banner.remove();
+    if (mode !== (isDrill ? "drill" : idleMode())) banner.remove();
     else if (!banner.isConnected) main.prepend(banner);
   }
 }
@@ -190,6 +193,12 @@ async function start() {
 
 for (const kind of ["input", "click"]) main.addEventListener(kind, () => { isTouched = true; }, { capture: true });
 reopen.addEventListener("click", () => {
+  openView();
+  main.focus();
+});
+enter.addEventListener("click", () => {
+  enterDrill();
+  enter.remove();
   openView();
   main.focus();
 });

@@ -51,6 +51,13 @@ export function setToken(value) {
   }
 }
 
+let isInDrill = false;
+
+/** From now on, sends the header without which a drill gives no data. */
+export function enterDrill() {
+  isInDrill = true;
+}
+
 /** A template tag that percent-encodes its values. @param {TemplateStringsArray} parts @param {unknown[]} values */
 export function path(parts, ...values) {
   return parts.reduce((text, part, index) => text + encodeURIComponent(String(values[index - 1])) + part);
@@ -66,6 +73,7 @@ export async function send(target, { method = "GET", body, headers = {}, signal 
     headers: {
       // `phalanx dev` does not print the reads that have this header.
       "Phalanx-Console": "1",
+      ...(isInDrill && { "Phalanx-Drill": "true" }),
       ...(token && { Authorization: `Bearer ${token}` }),
       ...(body !== undefined && { "Content-Type": "application/json" }),
       ...headers,
