@@ -45,8 +45,8 @@ fn a_new_node_has_one_shard_and_leaves_the_names_of_the_samples_free() {
     let directory = temp_dir();
     let setup = NodeSetup::new(directory.path()).inheriting();
     let mut node = setup.start();
-    assert_eq!(facts(&mut node.client()), (1, false));
     deploy_orders(&mut node.client());
+    assert_eq!(facts(&mut node.client()), (1, false));
     node.stop();
     add_order(&mut setup.start().client(), "second");
 }
