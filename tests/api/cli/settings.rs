@@ -413,13 +413,13 @@ fn an_unknown_variable_is_refused_with_the_nearest_one() {
 #[test]
 fn a_bad_value_in_a_variable_is_refused_by_its_name() {
     let output = phalanx(&["check-config"])
-        .env("PHALANX__CLUSTER__SHARDS", "0")
+        .env("PHALANX__NODE__ID", "0")
         .output()
         .unwrap();
 
     assert_refused(
         &output,
-        &["environment variable PHALANX__CLUSTER__SHARDS: `cluster.shards` = 0 must be from 1"],
+        &["environment variable PHALANX__NODE__ID: `node.id` = 0 must be from 1"],
     );
 }
 
