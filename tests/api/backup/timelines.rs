@@ -7,6 +7,7 @@ use harness::http::Request;
 use harness::postgres::Postgres;
 use harness::sse::Stream;
 use harness::{client, skipped, views, wait};
+use serde_json::json;
 
 use super::{BackupSite, files, fund, split};
 use crate::cases::{self, case};
@@ -93,6 +94,64 @@ fn a_lost_position_is_refused_however_far_the_log_grows_again() {
     client::store(&mut http, &client::deposit("a-1", 7));
     now.event();
     Stream::open(node.address, "/v1/events", Some(&now.last_id));
+}
+
+#[test]
+fn an_etag_or_a_watch_id_of_a_lost_event_does_not_name_the_event_that_takes_its_number() {
+    const WATCH: &str = "/v1/aggregates/account/a-1/watch";
+    let site = BackupSite::new();
+    let node = site.node("a").start();
+    let mut http = node.client();
+    let opening = client::open("a-1").header("If-Match", "\"0\"");
+    client::store(&mut http, &opening);
+    point(&mut http, "p");
+    let mut watch = Stream::open(node.address, WATCH, None);
+    watch.told();
+    let kept_id = watch.last_id.clone();
+    let lost = client::expect_success(&mut http, &client::deposit("a-1", 2));
+    watch.told();
+    let (lost_tag, lost_id) = (lost.header("ETag").unwrap(), watch.last_id.clone());
+    drop((watch, node));
+
+    let setup = site.plain("b");
+    restore(&setup, &site.url, &[]).ok();
+    let node = setup.start();
+    let mut http = node.client();
+    let new = client::expect_success(&mut http, &client::deposit("a-1", 10));
+    assert_eq!(new.json()["sequence_number"], 2);
+    let new_tag = new.header("ETag").unwrap();
+
+    let watch = Request::new("HEAD", WATCH).header("Last-Event-ID", &lost_id);
+    let cached = |tag| client::fresh("a-1").header("If-None-Match", tag);
+    let guarded = |tag| client::deposit("a-1", 1).header("If-Match", tag);
+    let item = json!({"aggregate_type": "account", "aggregate_id": "a-1", "command": "Deposit",
+        "body": {"amount_cents": 1}, "idempotency_key": "item", "if_match": lost_tag});
+    let batch = Request::post("/v1/commands", json!({"commands": [item]}).to_string());
+    let statuses = json!({
+        "watch": http.send(&watch).status,
+        "cached, lost": http.send(&cached(lost_tag)).status,
+        "cached, new": http.send(&cached(new_tag)).status,
+        "command, lost": http.send(&guarded(lost_tag)).status,
+        "batch, lost": http.send(&batch).json()["results"][0]["status"],
+        "command, new": http.send(&guarded(new_tag)).status,
+        "command, bare number": http.send(&guarded("\"3\"")).status,
+    });
+    let expected = json!({
+        "watch": 409,
+        "cached, lost": 200,
+        "cached, new": 304,
+        "command, lost": 412,
+        "batch, lost": 412,
+        "command, new": 200,
+        "command, bare number": 200,
+    });
+    assert_eq!(statuses, expected);
+
+    // What the restore kept stays valid: a watch resumes, and a retry gets its reply whatever its tag says.
+    let mut resumed = Stream::open(node.address, WATCH, Some(&kept_id));
+    assert_eq!(resumed.event()["events"][0]["sequence_number"], 2);
+    let retry = client::open("a-1").header("If-Match", "\"0.0\"");
+    assert_eq!(http.send(&retry).header("Idempotent-Replay"), Some("true"));
 }
 
 #[test]

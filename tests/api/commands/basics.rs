@@ -37,7 +37,7 @@ fn assert_reply(reply: &Response, status: u16, sequence: u64, event: &str) {
     assert_eq!(body, expected);
     assert_eq!(
         reply.header("ETag"),
-        Some(format!("\"{sequence}\"").as_str())
+        Some(format!("\"{sequence}.0\"").as_str())
     );
     assert_eq!(reply.header("Phalanx-Position"), Some(position.as_str()));
     assert_eq!(reply.header("Idempotent-Replay"), None);

@@ -120,9 +120,13 @@ fn every_route_with_an_etag_honours_conditions_and_explains_weak_tags() {
     ] {
         for (header, value, status) in [
             ("If-Match", "\"2\"", 200),
+            ("If-Match", "\"2.0\"", 200),
+            ("If-Match", "\"2.9\"", 412),
             ("If-Match", "\"1\"", 412),
             ("If-Match", "W/\"2\"", 412),
             ("If-Match", "2", 400),
+            ("If-None-Match", "\"2.9\"", 200),
+            ("If-None-Match", "\"2.0\"", unmodified),
             ("If-None-Match", "\"1\"", 200),
             ("If-None-Match", "\"2\"", unmodified),
             ("If-None-Match", "W/\"2\"", unmodified),
@@ -130,7 +134,7 @@ fn every_route_with_an_etag_honours_conditions_and_explains_weak_tags() {
             let response = fixture.send(&request.clone().header(header, value));
             let what = format!("{request:?} {header}: {value}: {}", response.text());
             assert_eq!(response.status, status, "{what}");
-            let etag = (status < 400).then_some("\"2\"");
+            let etag = (status < 400).then_some("\"2.0\"");
             assert_eq!(response.header("ETag"), etag, "{what}");
             let is_weak = header == "If-Match" && value.starts_with("W/");
             assert_eq!(response.text().contains("weak"), is_weak, "{what}");

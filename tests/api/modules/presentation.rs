@@ -40,7 +40,7 @@ fn reads_replies_and_watches_are_presented_and_the_past_is_real() {
 
     let fresh = site.answer(&read().header("If-None-Match", "\"2\""));
     assert_eq!(fresh.json()["state"], json!({"sum": 6}));
-    assert_eq!(fresh.header("etag"), Some("\"2\""));
+    assert_eq!(fresh.header("etag"), Some("\"2.0\""));
     assert_eq!(fresh.header("cache-control"), Some("private, no-store"));
     let past = site.get("/v1/aggregates/tally/a?at_sequence=2");
     assert_eq!(past["state"], json!({"total": 6}));

@@ -26,7 +26,7 @@ fn a_fresh_read_shows_the_state_after_every_answered_command() {
     for request in [client::fresh("f-1"), client::fresh_after("f-1", &position)] {
         let read = fixture.send(&request);
         assert_eq!(read.status, 200, "{}", read.text());
-        assert_eq!(read.header("ETag"), Some("\"2\""));
+        assert_eq!(read.header("ETag"), Some("\"2.0\""));
         assert_eq!(read.header("Content-Type"), Some("application/json"));
         let body = read.json();
         let state = json!({"owner": "owner of f-1", "currency": "EUR", "balance_cents": 150, "status": "open"});
@@ -137,7 +137,7 @@ fn an_unchanged_state_is_not_sent_again() {
     let unchanged = fixture.send(&client::fresh("f-1").header("If-None-Match", "\"2\""));
     assert_eq!(unchanged.status, 304, "{}", unchanged.text());
     assert!(unchanged.body.is_empty());
-    assert_eq!(unchanged.header("ETag"), Some("\"2\""));
+    assert_eq!(unchanged.header("ETag"), Some("\"2.0\""));
     let changed = fixture.send(&client::fresh("f-1").header("If-None-Match", "\"1\""));
     assert_eq!(changed.status, 200);
 }

@@ -220,7 +220,7 @@ fn two_moments_are_compared() {
     let get = |query: &str| fixture.send(&Request::get(&format!("{TARGET}/diff{query}")));
     let reply = get("?from=2&to=4");
     assert_eq!(reply.status, 200, "{}", reply.text());
-    assert_eq!(reply.header("ETag"), Some("\"4\""));
+    assert_eq!(reply.header("ETag"), Some("\"4.0\""));
     let answer = reply.json();
     assert_eq!(answer["aggregate_id"], "w-1");
     for (name, number) in [("from", 2), ("to", 4)] {

@@ -149,6 +149,7 @@ fn streams_end_at_the_switch_and_an_id_of_the_event_stream_is_refused() {
     for live in &mut queries {
         live.expect("a", "/result/balance_cents", 5);
     }
+    watch.told();
     standby.take_over_from(&source);
     events.drain(SOON);
     watch.drain(SOON);
@@ -165,4 +166,7 @@ fn streams_end_at_the_switch_and_an_id_of_the_event_stream_is_refused() {
     live.expect("a", "/result/balance_cents", 5);
     standby.ok(&client::deposit("a", 2));
     live.expect("a", "/result/balance_cents", 7);
+    let target = "/v1/aggregates/account/a/watch";
+    let mut watch = Stream::open(standby.address(), target, Some(&watch.last_id));
+    assert_eq!(watch.event()["state"]["balance_cents"], 7);
 }

@@ -67,6 +67,32 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
 }
 
 #[test]
+fn an_etag_names_its_timeline_only_once_every_member_reads_that() {
+    if build::lacks_failpoints("ETags during an upgrade") {
+        return;
+    }
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    speaking(&mut cluster, 3, (OURS.0, OURS.0));
+    cluster.start_all();
+    cluster.store_at(1, &client::open("a"));
+    let tag = |cluster: &Cluster| {
+        let read = cluster.send(1, &Request::get("/v1/aggregates/account/a?at_sequence=1"));
+        read.header("ETag").map(str::to_owned)
+    };
+    assert_eq!(tag(&cluster).as_deref(), Some("\"1\""));
+
+    cluster.stop(3);
+    speaking(&mut cluster, 3, OURS);
+    cluster.start(3);
+    let upgraded = wait::until("the tag has a timeline", SOON, || {
+        tag(&cluster).filter(|tag| tag == "\"1.0\"")
+    });
+    let deposit = client::deposit("a", 1).key("k");
+    cluster.store_at(3, &deposit.header("If-Match", &upgraded));
+}
+
+#[test]
 fn versions_without_an_overlap_refuse_each_other_with_both_ranges() {
     if build::lacks_failpoints("versions without an overlap") {
         return;

@@ -1,6 +1,7 @@
 //! Every node gives the same answer about every aggregate.
 
 use harness::audit::assert_same_reply;
+use harness::audit::tagged_sequence_number;
 use harness::client;
 use harness::http::{Client, Request, Response};
 use harness::temp_dir;
@@ -31,7 +32,7 @@ fn every_node_answers_for_every_aggregate_and_says_the_same() {
             .header("Prefer", "return=representation")
             .header("traceparent", TRACE);
         let paid = nodes[(n + 1) % 3].send(&deposit);
-        assert_eq!((paid.status, paid.header("ETag")), (200, Some("\"2\"")));
+        assert_eq!((paid.status, tagged_sequence_number(&paid)), (200, Some(2)));
         assert_eq!(paid.json()["events"][0]["data"], json!({"amount_cents": 5}));
         let position = paid
             .header("Phalanx-Position")
@@ -126,7 +127,7 @@ fn try_same(nodes: &mut [Client], request: &Request, status: u16) -> Result<Valu
         if let Some(problem) = body.as_object_mut() {
             problem.remove("trace_id");
         }
-        (body, answer.header("ETag").map(str::to_owned))
+        (body, tagged_sequence_number(answer))
     };
     let first = comparable(&answers[0]);
     for answer in &answers {

@@ -16,10 +16,10 @@ pub fn check(input: &[u8]) {
         query_string(text);
     }
     let fields: HeaderMap = lines.filter_map(field).collect();
-    if let Some(command) = accepted(CommandHeaders::read(&fields, None)) {
+    if let Some(command) = accepted(CommandHeaders::read(&fields, None, |_| Ok(true))) {
         assert!(command.idempotency_key.is_none_or(|key| key.is_ascii()));
     }
-    accepted(ReadHeaders::read(&fields));
+    accepted(ReadHeaders::read(&fields, |_| Ok(true)));
     accepted(headers::check_media_type(&fields));
     if let Some(trace) = headers::trace(&fields) {
         assert_eq!(trace.trace_id().len(), 32);

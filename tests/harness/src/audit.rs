@@ -188,7 +188,13 @@ fn check_replay(http: &mut Client, id: &str, ack: &Ack) {
     });
 }
 
-/// Status, body, `ETag` and `Phalanx-Position` are those of the first reply.
+/// The sequence number in a response's `ETag`. Each member adds the timeline from when it sees the format gate open.
+pub fn tagged_sequence_number(response: &Response) -> Option<u64> {
+    let tag = response.header("ETag")?.trim_matches('"');
+    tag.split('.').next()?.parse().ok()
+}
+
+/// Status, body, `Phalanx-Position` and the `ETag`'s sequence number are those of the first reply.
 pub fn assert_same_reply(first: &Response, again: &Response) {
     assert_eq!(first.text(), again.text(), "the body of the stored reply");
     assert_eq!(
@@ -196,7 +202,9 @@ pub fn assert_same_reply(first: &Response, again: &Response) {
         "the body of the stored reply, byte for byte"
     );
     assert_eq!(first.status, again.status, "the status of the stored reply");
-    for name in ["ETag", "Phalanx-Position", "Content-Type"] {
+    let tags = [first, again].map(tagged_sequence_number);
+    assert_eq!(tags[0], tags[1], "ETag of the stored reply");
+    for name in ["Phalanx-Position", "Content-Type"] {
         assert_eq!(
             first.header(name),
             again.header(name),

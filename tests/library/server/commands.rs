@@ -24,7 +24,7 @@ fn a_command_is_answered_as_the_contract_says() {
     let created = client.post(&path(&id, "OpenAccount"), OPEN);
     assert_eq!(created.status, 201);
     assert_eq!(created.header("content-type"), Some("application/json"));
-    assert_eq!(created.header("etag"), Some("\"1\""));
+    assert_eq!(created.header("etag"), Some("\"1.0\""));
     let location = format!("/v1/aggregates/account/{id}");
     assert_eq!(created.header("location"), Some(location.as_str()));
     let json = created.json();
@@ -42,7 +42,7 @@ fn a_command_is_answered_as_the_contract_says() {
     let deposit = client.post(&path(&id, "Deposit"), r#"{"amount_cents":150}"#);
     assert_eq!(
         (deposit.status, deposit.header("etag")),
-        (200, Some("\"2\""))
+        (200, Some("\"2.0\""))
     );
     assert_eq!(deposit.header("location"), None);
 }

@@ -21,7 +21,7 @@ fn a_reader_after_a_write_sees_the_state() {
     let reply = client.get(&format!("{path}?after={position}"));
     assert_eq!(reply.status, 200);
     assert_eq!(reply.header("content-type"), Some("application/json"));
-    assert_eq!(reply.header("etag"), Some("\"3\""));
+    assert_eq!(reply.header("etag"), Some("\"3.0\""));
     let json = reply.json();
     assert_eq!(json["aggregate_type"], "probe");
     assert_eq!(json["sequence_number"], 3);
@@ -134,7 +134,7 @@ fn an_unchanged_state_is_not_sent_again() {
         let reply = get(&format!("if-none-match: {same}"));
         assert_eq!(
             (reply.status, reply.header("etag")),
-            (304, Some("\"3\"")),
+            (304, Some("\"3.0\"")),
             "{same}"
         );
         assert_eq!(reply.header("content-type"), None);
@@ -169,7 +169,7 @@ fn the_past_needs_no_reason() {
     let (mut client, path, _) = counted(3);
     let before = client.get(&format!("{path}?at_sequence=2"));
     assert_eq!(before.json()["state"], json!({"count": 2}));
-    assert_eq!(before.header("etag"), Some("\"2\""));
+    assert_eq!(before.header("etag"), Some("\"2.0\""));
     let beyond = client.get(&format!("{path}?at_sequence=4"));
     let problem = beyond.problem(404, "sequence-not-reached");
     assert_eq!(problem["current_sequence_number"], 3);

@@ -37,7 +37,10 @@ fn read_conditions() -> [Value; 2] {
 /// A response with the headers that identify an aggregate's version.
 fn versioned(status: u16, description: &'static str) -> Response {
     Response::new(status, description)
-        .header("ETag", "The sequence number in quotes.")
+        .header(
+            "ETag",
+            "The aggregate's version, for `If-Match` and `If-None-Match`. Treat it as opaque.",
+        )
         .header(
             "Phalanx-Position",
             "The log position. Send it as `after=` in a later read.",

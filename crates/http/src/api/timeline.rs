@@ -1,4 +1,4 @@
-//! The `Phalanx-Timeline` header, which guards against the reuse of sequence numbers and ETags after a restore.
+//! The timeline in `Phalanx-Timeline` and in ETags, which guards against the reuse of sequence numbers after a restore.
 //!
 //! A missing header means timeline 0. A standby has the same sequence numbers as its source cluster, so it reports the
 //! source's timeline. Once promoted by a planned switch, it still accepts requests that name the source's timeline.
@@ -16,24 +16,41 @@ use crate::response::problem::Problem;
 
 const TIMELINE: HeaderName = HeaderName::from_static("phalanx-timeline");
 const STANDBY: HeaderName = HeaderName::from_static("phalanx-standby");
+/// The data format from which every member reads an ETag that has a timeline.
+const TAG_FORMAT: u32 = 7;
 
 /// Adds the timeline header. Adds `Phalanx-Standby` on a standby, and if the request [is unaware](drill::is_unaware) of
 /// a drill.
 pub(crate) fn announce(app: &App, is_unaware: bool, headers: &mut HeaderMap) {
-    let mut timeline = app.timeline.start();
-    if is_unaware {
+    let source = source_of_standby(app);
+    if is_unaware || source.is_some() {
         headers.insert(STANDBY, HeaderValue::from_static("true"));
     }
-    if app.timeline.mode() == Mode::Standby {
-        let role = app.timeline.role();
-        // Check again: the standby may just have been promoted.
-        if role.mode == Mode::Standby {
-            timeline = role.source.unwrap_or(0);
-            headers.insert(STANDBY, HeaderValue::from_static("true"));
-        }
-    }
+    let timeline = source.unwrap_or_else(|| app.timeline.start());
     if timeline > 0 {
         headers.insert(TIMELINE, HeaderValue::from(timeline));
+    }
+}
+
+/// The timeline that a standby copies; `None` on any other cluster.
+fn source_of_standby(app: &App) -> Option<u64> {
+    let role = (app.timeline.mode() == Mode::Standby).then(|| app.timeline.role())?;
+    // Check again: the standby may just have been promoted.
+    (role.mode == Mode::Standby).then(|| role.source.unwrap_or(0))
+}
+
+/// The timeline to put into an ETag. `None` while a member may run a release to which such a tag never matches.
+pub(crate) fn for_tags(app: &App) -> Option<u64> {
+    let is_read = app.router.require_format(TAG_FORMAT, "an ETag").is_ok();
+    is_read.then(|| source_of_standby(app).unwrap_or_else(|| app.timeline.start()))
+}
+
+/// Returns the judge of the timelines in a request's entity tags. It accepts what [`check`] accepts, and fails with
+/// the 503 of [`undecided`].
+pub(crate) fn accepts(app: &App) -> impl Fn(u64) -> Result<bool, Problem> {
+    move |expected| match require(app, expected) {
+        Err(problem) if problem.code() == Code::PositionUnknown => Ok(false),
+        judged => judged.map(|()| true),
     }
 }
 
@@ -49,12 +66,17 @@ pub(crate) fn check(app: &App, headers: &HeaderMap) -> Result<(), Box<Problem>> 
             let detail = "Phalanx-Timeline must be the number from an earlier response, or 0 if that response had no such header";
             return Err(Box::new(Problem::header("Phalanx-Timeline", detail)));
         };
-        let timeline = app.timeline.start();
-        if expected != timeline || app.timeline.mode() == Mode::Standby {
-            require_accepted(&app.timeline.role(), timeline, expected)?;
-        }
+        require(app, expected)?;
     }
     Ok(())
+}
+
+fn require(app: &App, expected: u64) -> Result<(), Problem> {
+    let timeline = app.timeline.start();
+    if expected == timeline && app.timeline.mode() != Mode::Standby {
+        return Ok(());
+    }
+    require_accepted(&app.timeline.role(), timeline, expected)
 }
 
 fn require_accepted(role: &ClusterRole, timeline: u64, expected: u64) -> Result<(), Problem> {

@@ -1,7 +1,8 @@
 //! Conditional requests (RFC 9110, section 13) on sequence numbers.
 //!
-//! An aggregate's entity tag is its sequence number in quotes. Weak tags are well-formed but never
-//! match under strong comparison.
+//! An aggregate's entity tag is its sequence number and its timeline, as in `"7.0"`, because a restore uses sequence
+//! numbers again. A tag without a timeline names that sequence number in any history. Weak tags are well-formed but
+//! never match under strong comparison.
 
 use http::HeaderMap;
 use http::header::IF_MATCH;
@@ -22,8 +23,9 @@ pub(crate) enum Tags {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tag {
     weak: bool,
-    /// `None` if the tag is not a canonical sequence number.
+    /// `None` if the tag is not canonical, or is from another history.
     sequence_number: Option<u64>,
+    timeline: Option<u64>,
 }
 
 impl Tags {
@@ -60,6 +62,24 @@ impl Tags {
                 format!("{name} cannot combine `*` with other values"),
             )),
         }
+    }
+
+    /// Makes the tags match nothing whose timeline `accepts` turns down.
+    ///
+    /// # Errors
+    /// Those of `accepts`.
+    pub(crate) fn within(
+        mut self,
+        accepts: impl Fn(u64) -> Result<bool, Problem>,
+    ) -> Result<Self, Problem> {
+        if let Self::List(tags) = &mut self {
+            for tag in tags {
+                if !tag.timeline.map_or(Ok(true), &accepts)? {
+                    tag.sequence_number = None;
+                }
+            }
+        }
+        Ok(self)
     }
 
     /// Whether any tag matches `sequence_number`, which is 0 for an aggregate that does not exist. Weak tags count
@@ -110,10 +130,11 @@ fn tag_list(mut rest: &[u8]) -> Option<Vec<Tag>> {
         if !text.iter().all(allowed) {
             return None;
         }
-        let sequence_number = canonical_number(text);
+        let (sequence_number, timeline) = version(text).unzip();
         tags.push(Tag {
             weak,
             sequence_number,
+            timeline: timeline.flatten(),
         });
         rest = tail.strip_prefix(b"\"")?.trim_ascii_start();
         if !rest.is_empty() && !rest.starts_with(b",") {
@@ -122,7 +143,17 @@ fn tag_list(mut rest: &[u8]) -> Option<Vec<Tag>> {
     }
 }
 
-/// Parses a tag as a sequence number. Tags are compared as text, so `"7"` is accepted and `"07"` is not.
+/// Parses `sequence` or `sequence.timeline`.
+fn version(text: &[u8]) -> Option<(u64, Option<u64>)> {
+    let mut numbers = text.splitn(2, |b| *b == b'.').map(canonical_number);
+    let sequence_number = numbers.next()??;
+    match numbers.next() {
+        Some(timeline) => Some((sequence_number, Some(timeline?))),
+        None => Some((sequence_number, None)),
+    }
+}
+
+/// Parses a number in a tag. Tags are compared as text, so `"7"` is accepted and `"07"` is not.
 fn canonical_number(text: &[u8]) -> Option<u64> {
     let plain = text == b"0" || text.first().is_some_and(|b| (b'1'..=b'9').contains(b));
     if !plain || !text.iter().all(u8::is_ascii_digit) {
@@ -206,6 +237,14 @@ mod tests {
         }
         assert!(!parse("W/\"7\"").unwrap().matches(7, false));
         assert!(parse("W/\"7\"").unwrap().matches(7, true));
+    }
+
+    #[test]
+    fn a_tag_matches_only_within_its_timeline() {
+        let tags = parse(r#""1.0", "2.9", "3", "4.", "5.09", "6.9.9", ".9""#).unwrap();
+        let tags = tags.within(|timeline| Ok(timeline == 9)).unwrap();
+        let matched: Vec<u64> = (0..10).filter(|it| tags.matches(*it, false)).collect();
+        assert_eq!(matched, [2, 3]);
     }
 
     #[test]

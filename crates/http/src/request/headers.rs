@@ -64,11 +64,15 @@ pub(crate) struct CommandHeaders {
 }
 
 impl CommandHeaders {
-    /// Reads the headers of a command that `principal` sends.
+    /// Reads the headers of a command that `principal` sends. `accepts` judges the timelines of entity tags.
     ///
     /// # Errors
-    /// 400 `invalid-header`, 415.
-    pub(crate) fn read(headers: &HeaderMap, principal: Option<String>) -> Result<Self, Problem> {
+    /// 400 `invalid-header`, 415, and those of `accepts`.
+    pub(crate) fn read(
+        headers: &HeaderMap,
+        principal: Option<String>,
+        accepts: impl Fn(u64) -> Result<bool, Problem>,
+    ) -> Result<Self, Problem> {
         let mut read = Self::default();
         let mut if_match: Option<Tags> = None;
         let mut absent = false;
@@ -107,6 +111,7 @@ impl CommandHeaders {
                 check_plain(value)?;
             }
         }
+        let if_match = if_match.map(|tags| tags.within(accepts)).transpose()?;
         read.condition = CommandCondition::new(if_match.as_ref(), absent);
         read.trace = trace(headers);
         read.origin = Origin::said(principal, happened);
@@ -145,11 +150,14 @@ pub(crate) struct ReadHeaders<'a> {
 }
 
 impl<'a> ReadHeaders<'a> {
-    /// Parses and validates the headers.
+    /// Parses and validates the headers. `accepts` judges the timelines of entity tags.
     ///
     /// # Errors
-    /// 400 `invalid-header`.
-    pub(crate) fn read(headers: &'a HeaderMap) -> Result<Self, Problem> {
+    /// 400 `invalid-header`, and those of `accepts` for `If-Match`.
+    pub(crate) fn read(
+        headers: &'a HeaderMap,
+        accepts: impl Fn(u64) -> Result<bool, Problem>,
+    ) -> Result<Self, Problem> {
         let mut read = Self::default();
         for (name, value) in headers {
             if *name == JUSTIFICATION {
@@ -166,7 +174,15 @@ impl<'a> ReadHeaders<'a> {
                 join_tags(&mut read.if_match, "If-Match", value)?;
             }
         }
-        Ok(read)
+        // A full response is always right, so a cache's tag that cannot be judged counts as outdated.
+        let is_certain = |timeline| accepts(timeline).or(Ok(false));
+        let if_none_match = read.if_none_match.map(|tags| tags.within(is_certain));
+        let if_match = read.if_match.map(|tags| tags.within(&accepts));
+        Ok(Self {
+            justification: read.justification,
+            if_match: if_match.transpose()?,
+            if_none_match: if_none_match.transpose()?,
+        })
     }
 }
 
@@ -332,7 +348,7 @@ mod tests {
         for (name, value) in lines {
             headers.append(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
         }
-        CommandHeaders::read(&headers, None)
+        CommandHeaders::read(&headers, None, |_| Ok(true))
     }
 
     #[test]

@@ -12,21 +12,21 @@ use phalanx_actors::request::{Accepted, StateView};
 pub(crate) struct Rendered {
     /// JSON.
     pub(crate) body: Bytes,
-    /// The sequence number in quotes.
+    /// `"sequence.timeline"`, or `"sequence"` if no timeline was given.
     pub(crate) etag: HeaderValue,
     /// `shard:number`.
     pub(crate) position: HeaderValue,
 }
 
 /// The reply to a command.
-pub(crate) fn accepted(reply: &Accepted) -> Rendered {
+pub(crate) fn accepted(reply: &Accepted, timeline: Option<u64>) -> Rendered {
     let data = |data: &Option<Box<serde_json::value::RawValue>>| {
         data.as_ref().map_or(0, |data| data.get().len())
     };
     let events: usize = reply.events.iter().map(|e| 80 + data(&e.data)).sum();
     let mut out = BytesMut::with_capacity(192 + reply.stream.as_str().len() + events);
     put_accepted(&mut out, reply);
-    finish(out, reply.sequence_number, reply.position)
+    finish(out, reply.sequence_number, timeline, reply.position)
 }
 
 /// Appends the body of the reply to a command.
@@ -52,7 +52,7 @@ pub(crate) fn put_accepted(out: &mut BytesMut, reply: &Accepted) {
 }
 
 /// The state of an aggregate.
-pub(crate) fn state(view: &StateView, node_id: u64) -> Rendered {
+pub(crate) fn state(view: &StateView, node_id: u64, timeline: Option<u64>) -> Rendered {
     let state = view.state.get();
     let mut out = BytesMut::with_capacity(288 + view.stream.as_str().len() + state.len());
     put_identity(&mut out, &view.stream, view.sequence_number, view.position);
@@ -65,7 +65,7 @@ pub(crate) fn state(view: &StateView, node_id: u64) -> Rendered {
     out.put_slice(b",\"term\":");
     put_number(&mut out, view.term);
     out.put_slice(b"}}");
-    finish(out, view.sequence_number, view.position)
+    finish(out, view.sequence_number, timeline, view.position)
 }
 
 /// Opens a JSON object and appends the aggregate's type, id, sequence number and position. The type and id need no
@@ -89,9 +89,14 @@ pub(crate) fn put_identity(
 
 /// Appends the `ETag` and `Phalanx-Position` values to the body in `out`, then splits the buffer into these three
 /// parts, which share one allocation.
-fn finish(mut out: BytesMut, sequence_number: u64, position: Position) -> Rendered {
+fn finish(
+    mut out: BytesMut,
+    sequence_number: u64,
+    timeline: Option<u64>,
+    position: Position,
+) -> Rendered {
     let body = out.len();
-    put_etag(&mut out, sequence_number);
+    put_etag(&mut out, sequence_number, timeline);
     let etag = out.len();
     put_position(&mut out, position);
     let mut rest = out.freeze();
@@ -104,14 +109,25 @@ fn finish(mut out: BytesMut, sequence_number: u64, position: Position) -> Render
     }
 }
 
-/// Cannot fail: digits, colons and quotes are valid in a header.
+/// Cannot fail: digits, dots, colons and quotes are valid in a header.
 fn header(bytes: Bytes) -> HeaderValue {
     HeaderValue::from_maybe_shared(bytes).unwrap_or(HeaderValue::from_static(""))
 }
 
-fn put_etag(out: &mut BytesMut, sequence_number: u64) {
+/// The `ETag` of an aggregate at this sequence number.
+pub(crate) fn etag(sequence_number: u64, timeline: Option<u64>) -> HeaderValue {
+    let mut out = BytesMut::new();
+    put_etag(&mut out, sequence_number, timeline);
+    header(out.freeze())
+}
+
+fn put_etag(out: &mut BytesMut, sequence_number: u64, timeline: Option<u64>) {
     out.put_u8(b'"');
     put_number(out, sequence_number);
+    if let Some(timeline) = timeline {
+        out.put_u8(b'.');
+        put_number(out, timeline);
+    }
     out.put_u8(b'"');
 }
 
@@ -176,18 +192,19 @@ mod tests {
             replayed: false,
             events: Arc::new([event(2, None), event(3, Some("{\"a\":1}"))]),
         };
-        let rendered = accepted(&reply);
+        let rendered = accepted(&reply, Some(0));
         assert_eq!(
             rendered.body,
             r#"{"aggregate_type":"account","aggregate_id":"a-1","sequence_number":3,"position":"12:90817","events":[{"type":"MoneyDeposited","sequence_number":2},{"type":"MoneyDeposited","sequence_number":3,"data":{"a":1}}]}"#
         );
-        assert_eq!(rendered.etag, "\"3\"");
+        assert_eq!(rendered.etag, "\"3.0\"");
+        assert_eq!(etag(3, None), "\"3\"");
         assert_eq!(rendered.position, "12:90817");
         let none = Accepted {
             events: Arc::new([]),
             ..reply
         };
-        assert!(accepted(&none).body.ends_with(b"\"events\":[]}"));
+        assert!(accepted(&none, None).body.ends_with(b"\"events\":[]}"));
     }
 
     #[test]
@@ -204,7 +221,7 @@ mod tests {
             charge: None,
         };
         assert_eq!(
-            state(&view, 2).body,
+            state(&view, 2, None).body,
             r#"{"aggregate_type":"account","aggregate_id":"a-1","sequence_number":3,"position":"12:90817","state":{"owner":"ada"},"served_by":{"node":2,"shard":12,"term":4}}"#
         );
     }

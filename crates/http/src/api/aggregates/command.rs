@@ -34,6 +34,7 @@ use crate::api::effects::{scheduled, wait};
 use crate::api::extract::{AggregatePath, AppState, Connection, Segments};
 use crate::api::problem_reply::trace_id;
 use crate::api::segments::decode;
+use crate::api::timeline;
 use crate::request::connection_state::ConnectionState;
 use crate::request::headers::{
     CommandHeaders, IDEMPOTENCY_KEY, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
@@ -103,8 +104,8 @@ pub(super) fn parameters() -> Vec<Value> {
         ),
         header(
             "If-Match",
-            "Run only if the aggregate is at this sequence number, such as `\"7\"`. With `*`, run only if the \
-             aggregate exists.",
+            "Run only if the aggregate still has this `ETag`, or is at this sequence number, such as `\"7\"`. With \
+             `*`, run only if the aggregate exists.",
             entity_tags(),
         ),
         header(
@@ -345,7 +346,8 @@ pub(crate) async fn answer(
         })
         .await?;
     }
-    let headers = CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?;
+    let principal = app.callers.principal(parts)?;
+    let headers = CommandHeaders::read(&parts.headers, principal, timeline::accepts(app))?;
     let mut timer = connection.borrow_timer();
     let body = body::read(app, &parts.headers, body, &mut timer).await?;
     access::claims::decide(app, parts, |parts| {
@@ -464,7 +466,7 @@ pub(crate) fn status_of(accepted: &Accepted) -> StatusCode {
 }
 
 fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_run: bool) -> Reply {
-    let rendered = render::accepted(accepted);
+    let rendered = render::accepted(accepted, timeline::for_tags(app));
     let mut reply = reply(status_of(accepted), rendered.body);
     let headers = reply.headers_mut();
     headers.reserve(6);

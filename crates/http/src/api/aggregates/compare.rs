@@ -22,13 +22,14 @@ use super::{entity_tags, read_conditions, versioned};
 use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection, JsonText, NoQuery};
+use crate::api::timeline;
 use crate::request::headers::{POSITION, ReadHeaders};
 use crate::request::query;
 use crate::request::timer::LazyTimer;
 use crate::response::answers::{not_found, not_reached, sequence_mismatch, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, Reply, json, reply};
+use crate::response::{Answered, Reply, json, render, reply};
 use crate::routes::operation::{
     JSON, Tag, array, at_least, header, integer, object, query, reference, slot, string,
 };
@@ -156,7 +157,7 @@ async fn what_if(
     headers: HeaderMap,
     JsonText(body): JsonText,
 ) -> Answered {
-    let headers = ReadHeaders::read(&headers)?;
+    let headers = ReadHeaders::read(&headers, timeline::accepts(&app))?;
     let mut timer = connection.borrow_timer();
     let found = compare(&app, &mut timer, &stream, &Comparison::WhatIf(body)).await;
     let Compared { before, after, .. } = found?;
@@ -169,7 +170,7 @@ async fn what_if(
         hypothetical: &after.state,
         difference: difference(&before, &after)?,
     };
-    rendered(&before, &answer)
+    rendered(&app, &before, &answer)
 }
 
 /// Answers with two past states and the events between them.
@@ -181,7 +182,7 @@ async fn diff(
     headers: HeaderMap,
 ) -> Answered {
     let (from, to) = moments(uri.query())?;
-    let headers = ReadHeaders::read(&headers)?;
+    let headers = ReadHeaders::read(&headers, timeline::accepts(&app))?;
     let mut timer = connection.borrow_timer();
     let between = Comparison::Between { from, to };
     let found = compare(&app, &mut timer, &stream, &between).await;
@@ -194,7 +195,7 @@ async fn diff(
         return Err(not_reached(after.sequence_number).into());
     }
     if is_unmodified(&headers, to)? {
-        return Ok(tagged(&after, reply(StatusCode::NOT_MODIFIED, "")));
+        return Ok(tagged(&app, &after, reply(StatusCode::NOT_MODIFIED, "")));
     }
     let named = events.last().map_or(from, |last| last.sequence_number);
     let answer = Diff {
@@ -211,7 +212,7 @@ async fn diff(
             })
             .collect(),
     };
-    let mut reply = rendered(&after, &answer)?;
+    let mut reply = rendered(&app, &after, &answer)?;
     // Link to a next page only if the list of events is full. A shorter list is complete even if it ends before
     // `to`, because upcasters dropped the remaining events.
     if answer.events.len() >= MAX_EVENTS_BETWEEN && named < to {
@@ -224,7 +225,7 @@ async fn diff(
     Ok(reply)
 }
 
-/// Whether `If-None-Match` lists `etag`, the sequence number that the response has as its ETag.
+/// Whether `If-None-Match` lists `etag`, the sequence number in the response's ETag.
 ///
 /// # Errors
 /// 412 if `If-Match` is present and does not list `etag`.
@@ -281,24 +282,22 @@ fn moment(view: &StateView) -> Moment<'_> {
     }
 }
 
-fn rendered(newest: &StateView, answer: &impl Serialize) -> Result<Reply, Box<Problem>> {
+fn rendered(app: &App, newest: &StateView, answer: &impl Serialize) -> Result<Reply, Box<Problem>> {
     let body = serde_json::to_vec(answer).map_err(|error| {
         Problem::new(
             Code::Internal,
             format!("failed to serialize the response: {error}"),
         )
     })?;
-    Ok(tagged(newest, json(body)))
+    Ok(tagged(app, newest, json(body)))
 }
 
 /// Adds the ETag and the position of a state.
-fn tagged(newest: &StateView, mut reply: Reply) -> Reply {
-    let etag = format!("\"{}\"", newest.sequence_number);
-    let position = newest.position.to_string();
-    for (name, value) in [(ETAG, etag), (POSITION, position)] {
-        if let Ok(value) = HeaderValue::try_from(value) {
-            reply.headers_mut().insert(name, value);
-        }
+fn tagged(app: &App, newest: &StateView, mut reply: Reply) -> Reply {
+    let etag = render::etag(newest.sequence_number, timeline::for_tags(app));
+    reply.headers_mut().insert(ETAG, etag);
+    if let Ok(position) = HeaderValue::try_from(newest.position.to_string()) {
+        reply.headers_mut().insert(POSITION, position);
     }
     reply
 }

@@ -26,6 +26,7 @@ use crate::api::app::App;
 use crate::api::effects::wait;
 use crate::api::extract::{AggregatePath, AppState, NoQuery};
 use crate::api::problem_reply::problem_reply;
+use crate::api::timeline;
 use crate::request::headers::{CommandHeaders, IDEMPOTENT_REPLAY, POSITION};
 use crate::request::query;
 use crate::response::answers::{erasure_refusal, timed_out};
@@ -194,7 +195,8 @@ async fn erase(
     refuse_fields(body, detail).await?;
     // Some clients send a form's `Content-Type` even with an empty body.
     parts.headers.remove(CONTENT_TYPE);
-    let headers = CommandHeaders::read(&parts.headers, app.callers.principal(&parts)?)?;
+    let principal = app.callers.principal(&parts)?;
+    let headers = CommandHeaders::read(&parts.headers, principal, timeline::accepts(&app))?;
     let name = ERASE_COMMAND.to_owned();
     let mut command = Command::new(stream, name, Bytes::from_static(b"{}"), headers, dry_run);
     if let Some(when) = when {

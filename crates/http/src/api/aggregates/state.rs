@@ -22,7 +22,7 @@ use crate::api::access::{self, audience};
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
 use crate::api::positions::{may_be_refolded, require_not_lost, require_reached};
-use crate::api::timeline::{inherited, mode};
+use crate::api::timeline::{self, inherited, mode};
 use crate::request::conditions::Tags;
 use crate::request::connection_state::ConnectionState;
 use crate::request::headers::{POSITION, ReadHeaders};
@@ -121,7 +121,7 @@ pub(crate) async fn answer(
 ) -> Answered {
     let known = ["after", "at_sequence", "as_of"];
     let [after, at_sequence, as_of] = query::parse(parts.uri.query(), known)?;
-    let mut headers = ReadHeaders::read(&parts.headers)?;
+    let mut headers = ReadHeaders::read(&parts.headers, timeline::accepts(app))?;
     let past = match (after.is_some(), at_sequence, as_of) {
         (_, None, None) => None,
         (false, Some(number), None) => {
@@ -171,7 +171,7 @@ pub(crate) async fn answer(
     let (view, node) = view.unwrap_or_else(|_| Err(Box::new(timed_out(false, limit))))?;
     let names_it =
         |tags: &Tags| !matches!(tags, Tags::Star) && tags.matches(view.sequence_number, true);
-    // The ETag is only the sequence number, because `If-Match` needs that form. But the returned state can also
+    // The ETag names only the events, because `If-Match` needs that form. But the returned state can also
     // vary by caller (through `present`) or change with a deployment. In those cases a matching ETag does not
     // prove that the client has this state, so do not answer 304.
     if headers.if_none_match.as_ref().is_some_and(names_it)
@@ -179,7 +179,7 @@ pub(crate) async fn answer(
     {
         headers.if_none_match = None;
     }
-    let mut reply = render_state(node, &view, &headers)?;
+    let mut reply = render_state(app, node, &view, &headers)?;
     route_hint::add_for(app, &view.stream, view.position.shard, &mut reply);
     if is_presented {
         let never_stored = HeaderValue::from_static(audience::PRIVATE_NO_STORE);
@@ -362,7 +362,12 @@ async fn read_past_state(
     }
 }
 
-fn render_state(node: u64, view: &StateView, headers: &ReadHeaders<'_>) -> Result<Reply, Problem> {
+fn render_state(
+    app: &App,
+    node: u64,
+    view: &StateView,
+    headers: &ReadHeaders<'_>,
+) -> Result<Reply, Problem> {
     let current = view.sequence_number;
     if headers
         .if_match
@@ -371,7 +376,7 @@ fn render_state(node: u64, view: &StateView, headers: &ReadHeaders<'_>) -> Resul
     {
         return Err(sequence_mismatch(current));
     }
-    let rendered = render::state(view, node);
+    let rendered = render::state(view, node, timeline::for_tags(app));
     let unchanged = headers
         .if_none_match
         .as_ref()

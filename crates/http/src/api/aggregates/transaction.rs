@@ -32,6 +32,7 @@ use crate::api::body;
 use crate::api::effects::wait;
 use crate::api::extract::{AppState, Connection, JsonText, Segments};
 use crate::api::segments::decode;
+use crate::api::timeline;
 use crate::request::connection_state::ConnectionState;
 use crate::request::headers::{
     CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return, check_media_type,
@@ -148,7 +149,11 @@ impl Options {
         Ok(Self {
             dry_run,
             wait,
-            headers: CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?,
+            headers: CommandHeaders::read(
+                &parts.headers,
+                app.callers.principal(parts)?,
+                timeline::accepts(app),
+            )?,
         })
     }
 }
@@ -448,7 +453,7 @@ fn render_results(
         }
         match settlements.and_then(|all| all.get(index)) {
             Some(settlement) => {
-                let body = render::accepted(result).body;
+                let body = render::accepted(result, None).body;
                 out.put_slice(&wait::added_to(&body, settlement));
             }
             None => render::put_accepted(&mut out, result),

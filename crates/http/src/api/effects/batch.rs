@@ -33,6 +33,7 @@ use crate::api::app::App;
 use crate::api::app::unknown_names;
 use crate::api::extract::{AppState, JsonText, NoQuery};
 use crate::api::problem_reply::problem_reply;
+use crate::api::timeline;
 use crate::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Return};
 use crate::response::answers::refusal;
 use crate::response::code::Code;
@@ -132,7 +133,8 @@ async fn answer(
     JsonText(body): JsonText,
 ) -> Answered {
     refuse_item_headers(&parts.headers)?;
-    let headers = CommandHeaders::read(&parts.headers, app.callers.principal(&parts)?)?;
+    let principal = app.callers.principal(&parts)?;
+    let headers = CommandHeaders::read(&parts.headers, principal, timeline::accepts(&app))?;
     let text = variant::as_utf8(&body);
     let (items, is_lasting) = parse(&text)?;
     let aggregates = by_aggregate(&items);
@@ -305,7 +307,7 @@ impl Run<'_> {
         let is_unknown = command::is_unknown(app, &stream, &item.command, has_key)?;
         let origin = self.headers.origin.as_deref();
         let principal = origin.and_then(|origin| origin.principal.clone());
-        let own = CommandHeaders::read(&item.headers()?, principal)?;
+        let own = CommandHeaders::read(&item.headers()?, principal, timeline::accepts(app))?;
         if self.is_lasting && !own.condition.others.is_empty() {
             // Several entity tags are tried one after another. With a lasting key, the first mismatch would be stored
             // as the permanent outcome, so the other tags could never succeed.
@@ -440,7 +442,7 @@ pub(super) fn command_reply(
             event_data::withhold(app, parts, &mut accepted, Sender::Client);
             (
                 command::status_of(&accepted),
-                render::accepted(&accepted).body,
+                render::accepted(&accepted, None).body,
             )
         }
         Err(problem) => {
