@@ -316,10 +316,9 @@ codes! {
         "The aggregate is at another sequence number"
         "The If-Match or If-None-Match condition failed: another command changed the aggregate, or it \
          unexpectedly exists or does not exist. `current_sequence_number` is its sequence number, 0 if it \
-         does not exist. A compressing proxy turns the ETag into a weak tag, which never matches in \
-         If-Match."
-        "Read the aggregate, decide again, and send the command with the new sequence number, in \
-         quotes and without `W/`.";
+         does not exist. An ETag from before a restore matches nothing, even at the same sequence number. \
+         A compressing proxy turns the ETag into a weak tag, which never matches in If-Match."
+        "Read the aggregate, decide again, and send the command with the new ETag, without `W/`.";
     ContentTooLarge "content-too-large" PAYLOAD_TOO_LARGE false NotApplied
         "The body is too large"
         "The body exceeds http.max_body_bytes, 1 MiB by default, or a module exceeds modules.max_source_bytes."
