@@ -330,7 +330,7 @@ fn bodies_over_the_limit_are_refused_early_or_late() {
         .problem(400, "malformed-body");
     // An oversized body is refused by its `Content-Length`, before it is sent.
     let announced = format!(
-        "POST {} HTTP/1.1\r\nhost: a\r\ncontent-length: 1048577\r\n\r\n",
+        "POST {} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1048577\r\n\r\n",
         path(&id, "Deposit")
     );
     client.write(announced.as_bytes());
@@ -338,7 +338,7 @@ fn bodies_over_the_limit_are_refused_early_or_late() {
     // A chunked body is refused once it exceeds the limit.
     let mut client = connect();
     let head = format!(
-        "POST {} HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n",
+        "POST {} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n",
         path(&id, "Deposit")
     );
     client.write(head.as_bytes());

@@ -19,34 +19,34 @@ fn refused(bytes: &str, status: u16, code: &str) {
 fn ambiguous_heads_are_refused_and_the_connection_closed() {
     for bytes in [
         "GET /livez HTTP/1.1\r\n\r\n",
-        "GET /livez HTTP/1.1\r\nhost: a\r\nhost: a\r\n\r\n",
-        "GET /livez HTTP/1.1\r\nhost: a\r\nHost: b\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nhost: localhost\r\nhost: localhost\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nhost: localhost\r\nHost: 127.0.0.1\r\n\r\n",
         "GET /livez HTTP/1.1\r\nhost: a/b\r\n\r\n",
-        "GET /livez HTTP/1.1\nhost: a\n\n",
-        "GET /livez HTTP/1.1\r\nhost: a\n\r\n",
-        "POST /livez HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
-        "POST /livez HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\ncontent-length: 4\r\n\r\n0\r\n\r\n",
-        "POST /livez HTTP/1.1\r\nhost: a\r\ntransfer-encoding: gzip\r\n\r\n",
-        "POST /livez HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked, identity\r\n\r\n",
-        "POST /livez HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\nxy",
-        "POST /livez HTTP/1.1\r\nhost: a\r\ncontent-length: +1\r\n\r\nx",
-        "POST /livez HTTP/1.1\r\nhost: a\r\ncontent-length: 1,1\r\n\r\nx",
+        "GET /livez HTTP/1.1\nhost: localhost\n\n",
+        "GET /livez HTTP/1.1\r\nhost: localhost\n\r\n",
+        "POST /livez HTTP/1.1\r\nhost: localhost\r\ncontent-length: 4\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
+        "POST /livez HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\ncontent-length: 4\r\n\r\n0\r\n\r\n",
+        "POST /livez HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: gzip\r\n\r\n",
+        "POST /livez HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked, identity\r\n\r\n",
+        "POST /livez HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\nxy",
+        "POST /livez HTTP/1.1\r\nhost: localhost\r\ncontent-length: +1\r\n\r\nx",
+        "POST /livez HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1,1\r\n\r\nx",
         "POST /livez HTTP/1.0\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
-        "GET /livez HTTP/1.1\r\nhost: a\r\n folded: x\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nhost: localhost\r\n folded: x\r\n\r\n",
         "GET /livez HTTP/1.1\r\nhost : a\r\n\r\n",
-        "GET /livez HTTP/1.1\r\nhost: a\r\nx: \0\r\n\r\n",
-        "GET /livez HTTP/3.0\r\nhost: a\r\n\r\n",
-        "GET  /livez HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET /\u{1}livez HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET /caf\u{e9} HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET /livez#top HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET livez HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET ?verbose HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET * HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET http:///livez HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET http:// HTTP/1.1\r\nhost: a\r\n\r\n",
-        "GET ftp://a/livez HTTP/1.1\r\nhost: a\r\n\r\n",
-        "CONNECT a:80 HTTP/1.1\r\nhost: a\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nhost: localhost\r\nx: \0\r\n\r\n",
+        "GET /livez HTTP/3.0\r\nhost: localhost\r\n\r\n",
+        "GET  /livez HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET /\u{1}livez HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET /caf\u{e9} HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET /livez#top HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET livez HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET ?verbose HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET * HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET http:///livez HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET http:// HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "GET ftp://a/livez HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "CONNECT a:80 HTTP/1.1\r\nhost: localhost\r\n\r\n",
         "\u{16}\u{3}\u{1}\n",
         "PRI * HTTP/2.0\r\n\r\nXX\r\n\r\n",
     ] {
@@ -68,7 +68,7 @@ fn no_target_is_refused_without_a_problem() {
             format!("{byte}livez"),
         ] {
             let mut client = connect();
-            client.write(format!("GET {target} HTTP/1.1\r\nhost: a\r\n\r\n").as_bytes());
+            client.write(format!("GET {target} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes());
             let reply = client.read();
             let said = reply.header("content-type");
             assert!(
@@ -106,7 +106,7 @@ fn a_smuggled_request_is_never_answered() {
         r#"{"owner":"eve","currency":"EUR"}"#,
     );
     let bytes = format!(
-        "POST /v1/types HTTP/1.1\r\nhost: a\r\ncontent-length: 5\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n{open}"
+        "POST /v1/types HTTP/1.1\r\nhost: localhost\r\ncontent-length: 5\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n{open}"
     );
     refused(&bytes, 400, "malformed-request");
     let events = connect().get(&format!("/v1/aggregates/account/{id}/events"));
@@ -117,7 +117,7 @@ fn a_smuggled_request_is_never_answered() {
 fn large_heads_are_refused() {
     let long = "x".repeat(9_000);
     refused(
-        &format!("GET /{long} HTTP/1.1\r\nhost: a\r\n\r\n"),
+        &format!("GET /{long} HTTP/1.1\r\nhost: localhost\r\n\r\n"),
         414,
         "uri-too-long",
     );
@@ -125,13 +125,13 @@ fn large_heads_are_refused() {
     let fields = format!("x: {}\r\n", "y".repeat(1_000)).repeat(40);
     let code = "request-header-fields-too-large";
     refused(
-        &format!("GET /livez HTTP/1.1\r\nhost: a\r\n{fields}\r\n"),
+        &format!("GET /livez HTTP/1.1\r\nhost: localhost\r\n{fields}\r\n"),
         431,
         code,
     );
     refused(
         &format!(
-            "GET /livez HTTP/1.1\r\nhost: a\r\nx: {}",
+            "GET /livez HTTP/1.1\r\nhost: localhost\r\nx: {}",
             "y".repeat(33_000)
         ),
         431,
@@ -139,7 +139,7 @@ fn large_heads_are_refused() {
     );
     let many = "x: y\r\n".repeat(101);
     refused(
-        &format!("GET /livez HTTP/1.1\r\nhost: a\r\n{many}\r\n"),
+        &format!("GET /livez HTTP/1.1\r\nhost: localhost\r\n{many}\r\n"),
         431,
         code,
     );
@@ -154,7 +154,7 @@ fn pipelined_requests_are_answered_in_order() {
     let path = format!("/v1/aggregates/probe/{}/commands/Count", fresh_id("pipe"));
     let one = request("POST", &path, "", r#"{"times":1}"#);
     let chunked = format!(
-        "POST {path} HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n6\r\n{{\"time\r\n5;x=y\r\ns\":1}}\r\n0\r\nt: u\r\n\r\n"
+        "POST {path} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n6\r\n{{\"time\r\n5;x=y\r\ns\":1}}\r\n0\r\nt: u\r\n\r\n"
     );
     let both = format!("{one}{chunked}").repeat(20);
     client.write(both.as_bytes());
@@ -188,7 +188,7 @@ fn bad_chunks_end_the_connection() {
     ] {
         let mut client = connect();
         let path = "/v1/aggregates/probe/bad-chunks/commands/Count";
-        let head = format!("POST {path} HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n");
+        let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n");
         client.write(format!("{head}{chunks}").as_bytes());
         let answer = client.read();
         assert_eq!(answer.header("connection"), Some("close"), "{chunks:?}");
@@ -219,7 +219,7 @@ fn http_1_0_and_close_are_honoured() {
     );
     client.assert_closed();
     let mut client = connect();
-    let asked = "POST /v1/aggregates/probe/continue/commands/Count HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 11\r\n\r\n";
+    let asked = "POST /v1/aggregates/probe/continue/commands/Count HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 11\r\n\r\n";
     client.write(asked.as_bytes());
     assert_eq!(client.read().status, 100);
     client.write(br#"{"times":0}"#);

@@ -71,7 +71,7 @@ fn request_block<'a>(method: &'a str, path: &'a str) -> Vec<u8> {
     block(&[
         (":method", method),
         (":scheme", "http"),
-        (":authority", "test"),
+        (":authority", "localhost"),
         (":path", path),
     ])
 }

@@ -132,7 +132,7 @@ pub(crate) fn request(method: &str, path: &str, fields: &str, body: &str) -> Str
     } else {
         String::new()
     };
-    format!("{method} {path} HTTP/1.1\r\nhost: test\r\n{fields}{framing}\r\n{body}")
+    format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\n{fields}{framing}\r\n{body}")
 }
 
 impl Reply {

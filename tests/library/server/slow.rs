@@ -38,7 +38,7 @@ fn half_a_head_is_answered_408() {
     for head in [
         "G",
         "GET /livez HTTP/1.1\r\n",
-        "GET /livez HTTP/1.1\r\nhost: a\r\n",
+        "GET /livez HTTP/1.1\r\nhost: localhost\r\n",
     ] {
         let started = Instant::now();
         let mut client = listener.connect();
@@ -79,7 +79,7 @@ fn a_slow_body_is_answered_408() {
     ] {
         let started = Instant::now();
         let mut client = listener.connect();
-        client.write(format!("POST {path} HTTP/1.1\r\nhost: a\r\n{framing}").as_bytes());
+        client.write(format!("POST {path} HTTP/1.1\r\nhost: localhost\r\n{framing}").as_bytes());
         client.read().problem(408, "request-timeout");
         client.assert_closed();
         assert_about(started, BODY_MS);
@@ -100,7 +100,7 @@ fn an_early_answer_does_not_cost_the_connection() {
     ] {
         for body in ["{\"times\":1}".to_owned(), "x".repeat(100_000)] {
             let length = body.len();
-            client.write(format!("{head}host: a\r\ncontent-length: {length}\r\n\r\n").as_bytes());
+            client.write(format!("{head}host: localhost\r\ncontent-length: {length}\r\n\r\n").as_bytes());
             std::thread::sleep(Duration::from_millis(20));
             client.write(body.as_bytes());
             let reply = client.read();
@@ -121,7 +121,7 @@ fn an_early_answer_says_when_it_is_the_last() {
         "transfer-encoding: chunked\r\n",
     ] {
         let mut client = listener.connect();
-        client.write(format!("POST /livez HTTP/1.1\r\nhost: a\r\n{fields}\r\n").as_bytes());
+        client.write(format!("POST /livez HTTP/1.1\r\nhost: localhost\r\n{fields}\r\n").as_bytes());
         let reply = client.read();
         assert_eq!(reply.status, 405, "{fields}");
         assert_eq!(reply.header("connection"), Some("close"), "{fields}");
@@ -139,7 +139,7 @@ fn bodies_that_dawdle_share_a_bounded_memory() {
     let path = format!("/v1/aggregates/probe/{}/commands/Count", fresh_id("held"));
     let dawdle = |bytes: usize| {
         let mut client = listener.connect();
-        let head = format!("POST {path} HTTP/1.1\r\nhost: a\r\ncontent-length: 1000000\r\n\r\n");
+        let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1000000\r\n\r\n");
         client.write(head.as_bytes());
         client.try_write(&vec![b' '; bytes]);
         client
@@ -158,7 +158,7 @@ fn bodies_that_dawdle_share_a_bounded_memory() {
         let large = format!("{}{{\"times\":1}}", " ".repeat(100_000));
         let half = large.len() / 2;
         let head = format!(
-            "POST {path} HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\n\r\n",
+            "POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n",
             large.len()
         );
         client.write(head.as_bytes());
@@ -175,7 +175,7 @@ fn a_body_that_breaks_off_stores_nothing() {
     let path = format!("/v1/aggregates/probe/{}", fresh_id("broken"));
     let mut client = connect();
     let head =
-        format!("POST {path}/commands/Count HTTP/1.1\r\nhost: a\r\ncontent-length: 100\r\n\r\n");
+        format!("POST {path}/commands/Count HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n");
     client.write(format!("{head}{{\"times\":1}}").as_bytes());
     client.finish_writing();
     client.read().problem(400, "malformed-request");
