@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src", "client node verify testkit cli bin"),
     (
         "crates/base/src",
-        "util claim_source timeline settings telemetry",
+        "util cluster_facts claim_source timeline settings telemetry",
     ),
     ("actors/src", "api+format+replay runtime+modules testkit"),
     ("crates/journal/src", "format disk write read purge open"),

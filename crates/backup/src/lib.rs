@@ -39,7 +39,6 @@ mod status;
 mod store;
 pub mod switch;
 mod upkeep;
-mod url_mark;
 mod verify;
 
 pub use self::catalog::{Target, is_point_name};
@@ -55,5 +54,5 @@ pub use self::service::{Backup, BeginError, PointError};
 pub use self::standbys::has_successor;
 pub use self::status::{State, Status};
 pub use self::store::Store;
-pub use self::url_mark::forget_backup;
+pub use self::store::url_mark::forget_backup;
 pub use self::verify::{Verified, verify};

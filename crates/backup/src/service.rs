@@ -47,7 +47,7 @@ use super::objects::Point;
 use super::standbys::SourceFolder;
 use super::status::{Lag, ShardStatus, State, Status};
 use super::store::Store;
-use super::url_mark::{FOLLOWED, USED, UrlMark};
+use super::store::url_mark::{FOLLOWED, USED, UrlMark};
 
 /// Timeout for reading a shard's `head` object during a status request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,6 +8,7 @@ mod outage;
 mod refusal;
 mod s3;
 mod sas_expiry;
+pub(crate) mod url_mark;
 mod version_list;
 mod web_identity;
 

@@ -13,7 +13,7 @@ use phalanx_cluster::membership::refusal::FoundingRefusal;
 use phalanx_journal::Journal;
 
 use super::{DirectoryError, FORMAT, LOCK, io_error};
-use crate::url_mark;
+use crate::store::url_mark;
 
 /// The names, without extensions, of the files that a node writes before it has a log.
 const OWN_FILES: [&str; 19] = [

@@ -27,8 +27,8 @@ use crate::objects::{ShardFolder, TIMELINE_PREFIX};
 use crate::shipper::Shipper;
 use crate::standbys::{Shipped, SourceFolder};
 use crate::store::Store;
+use crate::store::url_mark::UrlMark;
 use crate::upkeep::Upkeep;
-use crate::url_mark::UrlMark;
 
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);

@@ -20,7 +20,7 @@ use crate::follower::{LastCopied, first_copied};
 use crate::manifest::Manifest;
 use crate::standbys::{CurrentSeal, RETIRED, SourceFolder};
 use crate::store::Store;
-use crate::url_mark::{FOLLOWED, UrlMark};
+use crate::store::url_mark::{FOLLOWED, UrlMark};
 
 /// Why a node is held, and the way on.
 pub const HELD: &str = "a standby may have taken over, so this node serves nothing until its backup or a running member \

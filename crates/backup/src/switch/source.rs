@@ -28,7 +28,7 @@ use crate::catalog::is_point_name;
 use crate::error::BackupError;
 use crate::service::Backup;
 use crate::standbys::{CurrentSeal, Pulse, SourceFolder, Standby, StandbyState};
-use crate::url_mark::UrlMark;
+use crate::store::url_mark::UrlMark;
 
 /// The store is read every `backup.interval_s`, but at least this often. Each read is followed by a pulse, for which a
 /// standby waits at most 25 s.
