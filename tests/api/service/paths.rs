@@ -58,6 +58,10 @@ fn data_that_only_the_working_directory_has_is_not_left_behind() {
             .ok()
             .contains("\"data/node-1\"")
     );
+
+    // A start from elsewhere could not see the data, and made a second directory.
+    NodeSetup::new(home.path()).data_in(&meant).start().stop();
+    check_in(former.path(), &file, &[]).fails(2, "has data too");
 }
 
 #[test]

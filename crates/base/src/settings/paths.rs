@@ -77,6 +77,11 @@ pub(super) enum Ambiguous {
         meant: PathBuf,
         former: PathBuf,
     },
+    #[error(
+        "starts at the settings file, and so means {meant:?}; but {former:?}, below the working directory, has data \
+         too. Set the key to the full path of the right one"
+    )]
+    TwoDirectories { meant: PathBuf, former: PathBuf },
 }
 
 /// The directory at which the relative paths of a settings file start. `None` if that is the working directory, as it
@@ -87,7 +92,7 @@ pub(super) fn directory_of(file: &Path) -> Option<PathBuf> {
 }
 
 /// Makes a relative path start at `directory`. Releases up to 0.6.0 started it at the working directory, so this refuses
-/// if only that place has the file or the data, and returns a warning if both have.
+/// if that place has data, or if only it has the file. Returns a warning if both have the file.
 pub(super) fn start_at(
     directory: &Path,
     key: &str,
@@ -113,6 +118,9 @@ pub(super) fn start_at(
             meant,
             former,
         }),
+        (Some(one), Some(other)) if one != other && key == DATA_DIR => {
+            Err(Ambiguous::TwoDirectories { meant, former })
+        }
         (Some(one), Some(other)) if one != other => Ok(Some(format!(
             "starts at the settings file, and so means {meant:?}, not {former:?}, which also exists; write the full path"
         ))),

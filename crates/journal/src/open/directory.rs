@@ -356,6 +356,8 @@ fn format(
         source: Arc::new(error),
     };
     let format = Format::new(identity, boundaries, Uuid::new_v4());
+    let path = std::path::absolute(dir).map_err(|error| io(dir, error))?;
+    phalanx_base::info!(path = %path.display(), "creating a new, empty data directory");
     let marks = mark::initial_file(identity.shards).map_err(encode)?;
     write_synced(&dir.join(mark::FILE_NAME), &marks)?;
     let target = dir.join(FORMAT);
