@@ -7,7 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::catalog::Catalog;
+use phalanx_auth::audit::Audit;
 use phalanx_backup::Store;
 use phalanx_backup::switch::{self, StandbyError};
 use phalanx_base::cluster_facts::{ClusterFacts, Inheritance, LACKS_POLICY};
@@ -29,7 +31,7 @@ pub(super) async fn find(
 ) -> Result<Inheritance, NodeError> {
     let data_dir = &settings.node.data_dir;
     if phalanx_journal::is_data_dir(data_dir) {
-        return of_directory(data_dir, needs_samples);
+        return of_directory(settings, needs_samples);
     }
     // A node that needs neither learns of a policy in its first handshake.
     if (needs_samples || settings.cluster.shards == 0)
@@ -44,7 +46,8 @@ pub(super) async fn find(
     }
 }
 
-fn of_directory(data_dir: &Path, needs_samples: bool) -> Result<Inheritance, NodeError> {
+fn of_directory(settings: &Settings, needs_samples: bool) -> Result<Inheritance, NodeError> {
+    let data_dir = &settings.node.data_dir;
     // Opening the journal reports an unreadable format file.
     let Some(identity) = phalanx_journal::identify(data_dir) else {
         return Ok(Inheritance::NEW_CLUSTER);
@@ -52,10 +55,18 @@ fn of_directory(data_dir: &Path, needs_samples: bool) -> Result<Inheritance, Nod
     let recorded = ClusterFacts::read(data_dir).map_err(NodeError::Facts)?;
     let facts = recorded.unwrap_or_else(|| ClusterFacts {
         has_samples: needs_samples && ran_samples(data_dir),
-        has_policy: false,
+        has_policy: settings.auth.is_on() || has_audit_trail(data_dir),
     });
     let shards = identity.shards;
     Ok(Inheritance { shards, facts })
+}
+
+/// Whether a directory without recorded facts shows that it has had a policy: only then is the audit trail written.
+fn has_audit_trail(data_dir: &Path) -> bool {
+    Journal::open_read_only(data_dir).is_ok_and(|(journal, identity)| {
+        let first = |shard| journal.list_streams(shard, Audit::TYPE, "", None, 1);
+        (0..identity.shards).any(|shard| first(shard).is_ok_and(|it| !it.is_empty()))
+    })
 }
 
 /// Judges a directory without recorded facts, which an earlier release, an import or an old backup has filled. It
@@ -139,7 +150,8 @@ pub(crate) fn conflicts(settings: &Settings) -> Vec<(&'static str, String)> {
         }
     }
     let recorded = ClusterFacts::read(data_dir).ok().flatten();
-    if recorded.is_some_and(|it| it.has_policy) && !settings.auth.is_on() && !settings.auth.open {
+    let had_policy = || recorded.map_or_else(|| has_audit_trail(data_dir), |it| it.has_policy);
+    if !settings.auth.is_on() && !settings.auth.open && had_policy() {
         found.push(("auth.policy_file", LACKS_POLICY.to_owned()));
     }
     found

@@ -232,6 +232,30 @@ fn a_directory_that_has_served_under_a_policy_serves_without_one_only_if_that_is
 }
 
 #[test]
+fn the_audit_trail_shows_that_a_directory_of_the_last_release_had_a_policy() {
+    let Some(older) = last_release("the policy of the last release") else {
+        return;
+    };
+    let directory = temp_dir();
+    let (setup, policy) = (
+        NodeSetup::new(directory.path()),
+        Policy::new(directory.path()),
+    );
+    let mut node = policy.apply(setup.clone()).built_as(&older).start();
+    client::expect_success(&mut node.client(), &policy.sign(client::open("a")));
+    let pause = Request::new("POST", "/v1/effects/pause");
+    client::expect_success(&mut node.client(), &policy.sign(pause));
+    wait::until("the pause is audited", SOON, || {
+        let trail = node.send(&policy.sign(Request::get("/v1/audit")));
+        trail.text().contains("/v1/effects/pause").then_some(())
+    });
+    node.stop();
+
+    Ran::of(setup.subcommand(&["check-config", "--quiet"])).fails(2, "auth.open = true");
+    assert_closes(&mut setup.spawn().client());
+}
+
+#[test]
 fn auth_is_turned_on_node_by_node_and_then_binds_a_joining_node() {
     let directory = temp_dir();
     let (mut cluster, policy) = (

@@ -108,7 +108,7 @@ pub(crate) async fn answer_member(app: &App, target: &str) -> Option<QueryRespon
 
 async fn examine(app: &App) -> Option<MemberReport> {
     let doctor = app.doctor.as_ref()?;
-    let mut findings = of_settings(&doctor.settings);
+    let mut findings = of_settings(&doctor.settings, app.timeline.facts().lacks_policy());
     for warning in &doctor.warnings {
         findings.push(finding::SETTINGS_WARNING.found(warning));
     }
@@ -130,10 +130,14 @@ async fn examine(app: &App) -> Option<MemberReport> {
     })
 }
 
-fn of_settings(settings: &Settings) -> Vec<Finding> {
+fn of_settings(settings: &Settings, lacks_policy: bool) -> Vec<Finding> {
     let is_exposed = !settings.http.listen.ip().to_canonical().is_loopback();
     let mut findings = Vec::new();
-    if !settings.auth.is_on() {
+    if lacks_policy {
+        let detail =
+            "this member serves no data and is not ready, because its cluster has had a policy";
+        findings.push(finding::NO_AUTH.found(detail));
+    } else if !settings.auth.is_on() {
         findings.push(finding::NO_AUTH.found("any client may read, write and operate everything"));
     }
     if is_exposed && !settings.http.tls.is_on() {
@@ -303,7 +307,7 @@ mod tests {
     #[test]
     fn a_client_port_beyond_loopback_needs_tls() {
         let codes = |settings: &Settings| {
-            Vec::from_iter(of_settings(settings).into_iter().map(|it| it.code))
+            Vec::from_iter(of_settings(settings, false).into_iter().map(|it| it.code))
         };
         let mut settings = Settings::default();
         settings.auth.policy_file = "policy.toml".into();
