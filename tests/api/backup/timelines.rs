@@ -146,6 +146,7 @@ fn an_etag_or_a_watch_id_of_a_lost_event_does_not_name_the_event_that_takes_its_
         "command, bare number": 200,
     });
     assert_eq!(statuses, expected);
+    assert!(http.send(&guarded(lost_tag)).text().contains("restore"));
 
     // What the restore kept stays valid: a watch resumes, and a retry gets its reply whatever its tag says.
     let mut resumed = Stream::open(node.address, WATCH, Some(&kept_id));

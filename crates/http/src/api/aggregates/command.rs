@@ -373,6 +373,12 @@ pub(crate) async fn answer(
     crash_point!("http::before_reply");
     let mut accepted = match answered {
         Ok(Ok(Answer::Accepted(accepted))) => accepted,
+        Ok(Ok(other @ Answer::SequenceMismatch { .. }))
+            if command.request.precondition == Precondition::Never =>
+        {
+            let hint = "the condition can never hold, as with an ETag from before a restore, so read the aggregate again";
+            return Err(Box::new(refusal(other).and(hint)));
+        }
         Ok(Ok(other)) => return Err(Box::new(refusal(other))),
         Ok(Err(error)) => return Err(Box::new(error.into())),
         Err(_) => return Err(Box::new(timed_out(!dry_run, limit))),
