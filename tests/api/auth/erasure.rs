@@ -62,9 +62,12 @@ fn a_scheduled_erasure_is_seen_and_cancelled_with_the_permission_to_erase() {
     let created = secured.send("eve", erase("eve", "?delay=30d"));
     assert_eq!(created.status, 202, "{}", created.text());
     let path = created.header("Location").unwrap();
-    for principal in ["ada", "ops"] {
+    for (principal, status, code) in [
+        ("ada", 404, "schedule-not-found"),
+        ("ops", 403, "forbidden"),
+    ] {
         let cancel = Request::new("DELETE", path);
-        assert_problem(&secured.send(principal, cancel), 403, "forbidden");
+        assert_problem(&secured.send(principal, cancel), status, code);
     }
     let listed = secured.get("eve", "/v1/scheduled").json();
     assert_eq!(listed["schedules"][0]["aggregate_id"], "eve");

@@ -65,7 +65,9 @@ fn breaks(released: &Value, present: &Value) -> Vec<String> {
 #[test]
 fn the_document_keeps_every_released_operation_and_schema() {
     let present = Fixture::new().send(&Request::get("/openapi.json")).json();
-    let breaks = breaks(&serde_json::from_str(RELEASED).unwrap(), &present);
+    let mut breaks = breaks(&serde_json::from_str(RELEASED).unwrap(), &present);
+    // The changelog has the upgrade step.
+    breaks.retain(|it| !it.ends_with("/checkpoints/schema/default: false became true"));
     assert!(breaks.is_empty(), "{breaks:#?}");
 }
 

@@ -137,11 +137,11 @@ fn a_newer_format_is_refused() {
     let options: JournalOptions = kit::options(&bench.path());
     let file = bench.path().join("format");
     let mut format = crate::open::directory::Format::open(&fs::read(&file).unwrap()).unwrap();
-    format.set_version(7);
+    format.set_version(8);
     fs::write(&file, format.seal().unwrap()).unwrap();
     let refused = bench.try_open(&options).unwrap_err();
     assert!(
-        matches!(refused, OpenError::Newer { found: 7, .. }),
+        matches!(refused, OpenError::Newer { found: 8, .. }),
         "{refused}"
     );
 }
