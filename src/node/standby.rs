@@ -7,10 +7,11 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_auth::Authenticator;
-use phalanx_backup::Store;
 use phalanx_backup::switch::{self, Facts, Host, StandbyError};
+use phalanx_backup::{Store, refuse_older_directory};
 use phalanx_base::settings::Settings;
 use phalanx_base::timeline::{self, STANDBY_GAP, Timeline};
+use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_cluster::routing::Router;
 use phalanx_journal::Journal;
 use phalanx_modules::Modules;
@@ -34,7 +35,7 @@ pub(super) struct Prepared {
 }
 
 /// Opens the timeline and loads the cluster's role. If this node is bootstrapping a standby cluster, it first
-/// registers that standby in the source cluster's backup. A node with data looks for its cluster's successor.
+/// registers that standby in the source cluster's backup. A node with data looks for its cluster's successor, and compares itself with its backup.
 pub(super) async fn prepare(
     settings: &Settings,
     journal: &Journal,
@@ -65,6 +66,13 @@ pub(super) async fn prepare(
             journal,
         ))
         .await;
+        // A member may simply lag, and catches up from the others.
+        let is_alone =
+            settings.cluster.peers.is_empty() && MembershipCache::holders_known_in(data_dir) <= 1;
+        if let Some(store) = backup_store.filter(|_| is_alone) {
+            let start = timeline.start();
+            Box::pin(refuse_older_directory(store, settings, journal, start)).await?;
+        }
     }
     Ok(Prepared {
         timeline,

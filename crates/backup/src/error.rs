@@ -51,6 +51,11 @@ pub enum BackupError {
     )]
     Foreign { object: String },
     #[error(
+        "the data directory is older than its backup at {url}, as after going back to a copy or a volume snapshot. To get \
+         the later events, move the directory aside and run `phalanx restore`; to give them up, set another backup.url"
+    )]
+    Ahead { url: String },
+    #[error(
         "{url} is not shared by all members: node {reader} does not see what node {writer} has written there. Mount \
          the same file system there on all members, or give them the same bucket and endpoint. Before you mount over \
          a local directory, delete the backup files in it: purges cannot remove erased data from files that a mount \

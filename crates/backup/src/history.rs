@@ -9,15 +9,18 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::format::unique::PASSES_TYPE;
 use phalanx_actors::format::version::SHAPES_TYPE;
+use phalanx_base::settings::Settings;
 use phalanx_base::timeline;
 use phalanx_cluster::membership::members::Members;
+use phalanx_journal::Journal;
 
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::new_directory::{DirectoryError, NewDirectory};
 use super::objects::{Point, ShardFolder, TIMELINE_PREFIX};
 use super::standbys::SourceFolder;
-use super::store::Store;
+use super::store::url_mark::{USED, UrlMark};
+use super::store::{START_TIMEOUT, Store};
 
 /// The highest position that a shard of an unused cluster can reach. A longer backup counts as used, and its records
 /// are not read.
@@ -169,6 +172,31 @@ pub async fn stored_positions(
         positions.push(last.max(head.map(|head| head.position)).unwrap_or(0));
     }
     Ok(positions)
+}
+
+/// Refuses the directory of a node without peers if its own backup has more. The node would otherwise give the positions
+/// and ETags of those events to new ones. A store that does not answer stops nothing.
+pub async fn refuse_older_directory(
+    store: &Store,
+    settings: &Settings,
+    journal: &Journal,
+    timeline: u64,
+) -> Result<(), BackupError> {
+    if !UrlMark::open(&settings.node.data_dir, USED, store).is_set() {
+        return Ok(());
+    }
+    let cluster = &settings.cluster;
+    let stored = stored_positions(store, &cluster.name, cluster.shards, timeline);
+    let Ok(Ok(stored)) = tokio::time::timeout(START_TIMEOUT, Box::pin(stored)).await else {
+        return Ok(());
+    };
+    let is_ahead = |(shard, stored)| journal.last_position(shard).is_ok_and(|own| own < stored);
+    match (0..).zip(stored).any(is_ahead) {
+        true => Err(BackupError::Ahead {
+            url: store.url().to_owned(),
+        }),
+        false => Ok(()),
+    }
 }
 
 /// Finishes the data directory that an import has written, and returns its new timeline. Each import needs its own

@@ -46,7 +46,7 @@ pub use self::cut::{Cut, LeftOut, Progress};
 pub use self::erasure::{ErasureReport, KeptRecord, Remains, TakenValue, erased_beyond};
 pub use self::error::BackupError;
 pub use self::follower::MOVED_TYPES;
-pub use self::history::{Leftovers, Survey, stored_positions, survey};
+pub use self::history::{Leftovers, Survey, refuse_older_directory, stored_positions, survey};
 pub use self::import::{Imported, import};
 pub use self::objects::Point;
 pub use self::restore::{RestoreOptions, Restored, restore};

@@ -17,6 +17,7 @@ use std::future::ready;
 use std::io;
 use std::path::Component;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
@@ -57,6 +58,9 @@ const WRITE_CHECK_TEXT: &str = "Phalanx tests If-None-Match with this object. It
      is fixed. Upgrade the server, make sure that any proxy forwards that header, or set another backup.url"
 )]
 struct Unconditional;
+
+/// How long a store may delay the start of a node.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tells an object from another of the same name, without reading it.
 #[derive(Debug, PartialEq, Eq)]

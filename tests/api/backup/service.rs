@@ -31,6 +31,28 @@ fn fill(site: &BackupSite, node: &Node) -> PathBuf {
     site.shard(shard)
 }
 
+#[test]
+fn a_single_node_does_not_serve_a_copy_that_is_older_than_its_backup() {
+    let site = BackupSite::new();
+    let setup = site.node("a");
+    let mut node = setup.start();
+    fill(&site, &node);
+    node.stop();
+    let copy = setup.data_dir.with_extension("copy");
+    let mut copying = std::process::Command::new("cp");
+    harness::tools::run(copying.arg("-a").arg(&setup.data_dir).arg(&copy));
+    let mut node = setup.start();
+    client::store(&mut node.client(), &client::deposit("a-1", 100));
+    node.stop();
+
+    let older = setup.data_in(&copy);
+    let mut refused = older.spawn();
+    assert!(refused.wait_ready(harness::cluster::SOON).is_err());
+    assert!(refused.log().contains("older than its backup"));
+    let node = older.set("BACKUP__URL", "").start();
+    assert_eq!(balance(&mut node.client(), "a-1"), 7);
+}
+
 fn oldest_segment(folder: &Path) -> PathBuf {
     folder.join("00000000000000000001.segment")
 }

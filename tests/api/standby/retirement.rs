@@ -8,6 +8,7 @@ use harness::client;
 use harness::http::Request;
 use harness::standby::{Site, assert_refused, promote_request, unseal_request};
 use harness::store::{Fault, TestStore};
+use rustix::process::Signal;
 
 use super::{balance, fund};
 
@@ -107,6 +108,32 @@ fn a_lost_source_takes_no_command_while_its_share_is_away() {
     source.restart();
     source.assert_unavailable(&client::deposit("a", 1), "sealed");
     (source.cli(&["backup", "begin"])).fails(1, "sealed");
+}
+
+#[test]
+fn a_share_that_returns_releases_no_source_before_its_successor_has_named_itself() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    source.status_when(|it| it["standbys"][0].is_object());
+    standby.catch_up_with(&source);
+    source.kill();
+    delete_backup(&source);
+    let promote = ["standby", "promote", "--source-lost", "--ignore"];
+    let promoted = standby.cli(&[&promote[..], &["source-alive"]].concat());
+    assert_eq!(promoted.code, Some(3), "{promoted:?}");
+    source.restart();
+    source.wait_finding("cluster-held");
+
+    // The successor is between two attempts when the share returns.
+    standby.cluster.node(1).freeze();
+    let folder = source.store().join("timeline-0");
+    fs::rename(source.directory().join("deleted"), folder).unwrap();
+    source.status_when(|it| it["standbys"][0].is_object());
+    source.cluster.node(1).let_run(Duration::from_secs(2));
+    source.assert_unavailable(&client::deposit("a", 1), "sealed");
+    standby.cluster.node(1).signal(Signal::CONT);
+    source.status_when(|it| it["retired"] == true);
 }
 
 #[test]

@@ -188,7 +188,9 @@ fn bad_chunks_end_the_connection() {
     ] {
         let mut client = connect();
         let path = "/v1/aggregates/probe/bad-chunks/commands/Count";
-        let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n");
+        let head = format!(
+            "POST {path} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n"
+        );
         client.write(format!("{head}{chunks}").as_bytes());
         let answer = client.read();
         assert_eq!(answer.header("connection"), Some("close"), "{chunks:?}");

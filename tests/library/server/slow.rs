@@ -100,7 +100,9 @@ fn an_early_answer_does_not_cost_the_connection() {
     ] {
         for body in ["{\"times\":1}".to_owned(), "x".repeat(100_000)] {
             let length = body.len();
-            client.write(format!("{head}host: localhost\r\ncontent-length: {length}\r\n\r\n").as_bytes());
+            client.write(
+                format!("{head}host: localhost\r\ncontent-length: {length}\r\n\r\n").as_bytes(),
+            );
             std::thread::sleep(Duration::from_millis(20));
             client.write(body.as_bytes());
             let reply = client.read();
@@ -139,7 +141,8 @@ fn bodies_that_dawdle_share_a_bounded_memory() {
     let path = format!("/v1/aggregates/probe/{}/commands/Count", fresh_id("held"));
     let dawdle = |bytes: usize| {
         let mut client = listener.connect();
-        let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1000000\r\n\r\n");
+        let head =
+            format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1000000\r\n\r\n");
         client.write(head.as_bytes());
         client.try_write(&vec![b' '; bytes]);
         client
@@ -174,8 +177,9 @@ fn bodies_that_dawdle_share_a_bounded_memory() {
 fn a_body_that_breaks_off_stores_nothing() {
     let path = format!("/v1/aggregates/probe/{}", fresh_id("broken"));
     let mut client = connect();
-    let head =
-        format!("POST {path}/commands/Count HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n");
+    let head = format!(
+        "POST {path}/commands/Count HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n"
+    );
     client.write(format!("{head}{{\"times\":1}}").as_bytes());
     client.finish_writing();
     client.read().problem(400, "malformed-request");

@@ -20,7 +20,7 @@ use crate::standbys::Report;
 const POLLS_PER_REPORT: u32 = 5;
 /// The longest time between reports. It is well below the time after which the source considers a silent standby
 /// failing.
-const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const STALL_TIME: Duration = Duration::from_secs(10);
 
 /// Standby failures other than copy errors.

@@ -1,7 +1,7 @@
 //! Keeps a source that has a successor from ever serving again.
 //!
-//! A starting node looks for a successor before it leads any shard. If it knows of a standby and gets no answer, it is
-//! *held*: its shards act as sealed. A source that has found a successor in its own backup
+//! A starting node looks for a successor before it leads any shard. If it knows of a standby and gets no answer, or
+//! that standby has fallen silent, it is *held*: its shards act as sealed. A source that has found a successor in its own backup
 //! *retires*: it seals its shards with a number that no unseal reaches, so the backup is no longer needed.
 
 use std::path::Path;
@@ -15,25 +15,27 @@ use phalanx_base::util::blocking;
 use phalanx_journal::{Journal, LogPayload};
 use tokio::time::timeout;
 
+use super::monitor::MAX_REPORT_INTERVAL;
+use super::source::describe;
 use crate::error::BackupError;
 use crate::follower::{LastCopied, first_copied};
 use crate::manifest::Manifest;
-use crate::standbys::{CurrentSeal, RETIRED, SourceFolder};
-use crate::store::Store;
+use crate::standbys::{CurrentSeal, RETIRED, SourceFolder, Standby};
 use crate::store::url_mark::{FOLLOWED, UrlMark};
+use crate::store::{START_TIMEOUT, Store};
 
 /// Why a node is held, and the way on.
 pub const HELD: &str = "a standby may have taken over, so this node serves nothing until its backup or a running member \
-                        says that none has. Repair the backup's store; or make sure that no standby serves, and run \
+                        says that none has. Mount or repair the backup's store; or make sure that no standby serves, and run \
                         `phalanx cluster unseal --standby-lost`";
 
-/// How long a store may delay the start of a node.
-const START_TIMEOUT: Duration = Duration::from_secs(3);
+/// A standby that has not reported for so long may have taken over without reaching the store.
+const MAX_SILENCE: Duration = MAX_REPORT_INTERVAL.saturating_add(Duration::from_secs(5));
 const LOG_PAGE_BYTES: usize = 1 << 20;
 
 /// Looks for this cluster's successor in its own backup, and in the backup that `standby.from` names. If there is one,
 /// notes it in `timeline`, so that this process serves no shard. Holds the node if a standby is registered in its own
-/// backup, and that does not answer.
+/// backup, and that does not answer or the standby is silent.
 pub async fn look_for_successor(
     data_dir: &Path,
     own: Option<&Store>,
@@ -49,8 +51,15 @@ pub async fn look_for_successor(
         let folder = SourceFolder::new(own?, start);
         let has_standby = UrlMark::open(data_dir, FOLLOWED, &folder.store).is_set();
         let named = in_time(Box::pin(find_named(&folder, has_standby))).await;
-        if named.is_none() && has_standby {
-            phalanx_base::error!("{HELD}");
+        let is_following = || async {
+            let standbys = in_time(Box::pin(folder.standbys())).await;
+            let is_heard = |it: &Standby| {
+                describe(it, journal.time_of_day()).silent_seconds <= MAX_SILENCE.as_secs_f64()
+            };
+            standbys.is_some_and(|all| all.iter().all(is_heard))
+        };
+        if has_standby && (named.is_none() || !is_following().await) {
+            phalanx_base::warn!("{HELD}");
             timeline.hold();
         }
         named?

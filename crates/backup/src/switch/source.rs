@@ -23,6 +23,7 @@ use super::api::{Refusal, Registered, Seal, SealRequest, SwitchError};
 use super::calls::{CHANGE_TIMEOUT, for_shards, left, may_a_peer_serve, push_role};
 use super::lag::seconds_since;
 use super::retirement::{due_change, is_retired, next_seal, seal_of};
+use super::succession::MAX_ANNOUNCE_PAUSE;
 use super::{Host, TICK_INTERVAL, gauges};
 use crate::catalog::is_point_name;
 use crate::error::BackupError;
@@ -40,6 +41,9 @@ const SHIPPING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the shards of a released cluster may take to serve. One that is still sealed then has a seal in its log.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a store must answer before its silence about a successor ends a hold. One that took over during the store's
+/// outage needs this time to name itself.
+const SUCCESSOR_TIMEOUT: Duration = MAX_ANNOUNCE_PAUSE.saturating_add(Duration::from_secs(5));
 
 #[derive(Debug)]
 pub(super) struct Source {
@@ -49,6 +53,8 @@ pub(super) struct Source {
     /// The current seal, as last read from the store.
     current: Mutex<Option<CurrentSeal>>,
     standbys: Mutex<Vec<Standby>>,
+    /// Since when the store has answered every poll.
+    answering_since: Mutex<Option<Instant>>,
     throttle: LogThrottle,
 }
 
@@ -60,6 +66,7 @@ impl Source {
             host,
             current: Mutex::default(),
             standbys: Mutex::default(),
+            answering_since: Mutex::default(),
             throttle: LogThrottle::default(),
         }
     }
@@ -193,7 +200,7 @@ impl Source {
 
     /// Call this when the store has answered. Remembers for the next start whether a standby is registered, and ends
     /// or confirms a hold.
-    async fn note_answer(&self, folder: &SourceFolder) {
+    async fn note_answer(&self, folder: &SourceFolder, since: Instant) {
         let has_standby = !self.standbys.lock().is_empty();
         let Some(mark) = self.backup.followed() else {
             return;
@@ -201,11 +208,14 @@ impl Source {
         if !has_standby && mark.is_set() && !matches!(folder.has_manifest().await, Ok(true)) {
             return;
         }
+        *self.answering_since.lock() = Some(since);
         let timeline = self.backup.timeline();
         match self.successor() {
             Some(successor) if timeline.is_held() => timeline.set_successor(successor),
-            Some(_) => {}
-            None => self.release("the backup"),
+            None if !has_standby || since.elapsed() >= SUCCESSOR_TIMEOUT => {
+                self.release("the backup");
+            }
+            _ => {}
         }
         mark.set(has_standby).await;
     }
@@ -302,8 +312,9 @@ impl Source {
             (self.backup).set_has_standbys(!it.is_empty() && self.successor().is_none());
             *self.standbys.lock() = it;
         });
+        let since = self.answering_since.lock().take();
         match current.and(standbys) {
-            Ok(()) => Box::pin(self.note_answer(&folder)).await,
+            Ok(()) => Box::pin(self.note_answer(&folder, since.unwrap_or_else(Instant::now))).await,
             // Log only damaged objects. The tasks that upload the backup already report store outages.
             Err(error) if error.is_damage() && self.throttle.should_log("damage") => {
                 phalanx_base::warn!(%error, "failed to read from the backup which standbys are registered, or whether one has taken over");
@@ -444,7 +455,7 @@ fn highest_seal(shards: &[ShardPhase]) -> Option<u64> {
     shards.iter().filter_map(|it| seal_of(&it.phase)).max()
 }
 
-fn describe(standby: &Standby, now: Timestamp) -> Registered {
+pub(super) fn describe(standby: &Standby, now: Timestamp) -> Registered {
     let report = standby.report.as_ref();
     let state = report.map_or(StandbyState::Copying, |it| it.state);
     let heard = match state {

@@ -22,7 +22,9 @@ use crate::follower::{Copied, FollowError, Follower};
 use crate::standbys::{CurrentSeal, Report, StandbyState, Successor};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+/// The longest pause between a successor's attempts to name itself in its source's store.
+pub(super) const MAX_ANNOUNCE_PAUSE: Duration = Duration::from_secs(10);
+const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), MAX_ANNOUNCE_PAUSE);
 
 pub(super) fn failing(monitor_error: MonitorError) -> FollowError {
     FollowError::Failing(monitor_error.to_string())

@@ -129,6 +129,12 @@ impl Timeline {
         *self.0.role.is_held.borrow()
     }
 
+    /// Whether the node is held, and does not know yet if a standby has taken over.
+    #[doc(hidden)]
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_held() && self.successor().is_none()
+    }
+
     #[doc(hidden)]
     pub fn watch_hold(&self) -> watch::Receiver<bool> {
         self.0.role.is_held.subscribe()

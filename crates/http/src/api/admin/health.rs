@@ -137,11 +137,7 @@ pub fn serving_checks(app: &App) -> Checks {
     }
     if let Err(problem) = mode::require_serving(app) {
         let name = problem.code().describe().name;
-        let reason = match app.timeline.is_held() && app.timeline.successor().is_none() {
-            true => phalanx_backup::switch::HELD,
-            false => problem.detail(),
-        };
-        checks.push((name.to_owned(), Err(reason.to_owned())));
+        checks.push((name.to_owned(), Err(problem.detail().to_owned())));
     } else if app.timeline.is_standby_drill() {
         let reason = "this cluster is a drill, so a load balancer must not choose it";
         checks.push(("drill".to_owned(), Err(reason.to_owned())));

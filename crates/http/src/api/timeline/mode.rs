@@ -20,26 +20,39 @@ pub(crate) fn refusal(mode: Mode) -> Option<Problem> {
     }
 }
 
+/// Fails with the [`refusal`] for `mode`. A node that only waits for its backup says so, since no switch was begun.
+fn require(app: &App, mode: Mode) -> Result<(), Problem> {
+    match refusal(mode) {
+        None => Ok(()),
+        Some(_) if app.timeline.is_in_doubt() => {
+            let mut failure = Failure::sealed();
+            phalanx_backup::switch::HELD.clone_into(&mut failure.detail);
+            Err(failure.into())
+        }
+        Some(problem) => Err(problem),
+    }
+}
+
 /// Refuses a request whose endpoint is not served in the cluster's mode.
 pub(crate) fn check(app: &App, rules: &Rules) -> Result<(), Problem> {
     match app.timeline.mode() {
         Mode::Serving => Ok(()),
         _ if !uses_data(rules) => Ok(()),
         Mode::Standby if is_served_by_standby(rules) => require_readable(app),
-        mode => refusal(mode).map_or(Ok(()), Err),
+        mode => require(app, mode),
     }
 }
 
 /// Refuses a command or fresh read on a standby or a sealed cluster.
 pub(crate) fn require_serving(app: &App) -> Result<(), Problem> {
-    refusal(app.timeline.mode()).map_or(Ok(()), Err)
+    require(app, app.timeline.mode())
 }
 
 /// Refuses a read on a sealed cluster, or on a standby during its initial copy or a planned switch.
 pub(crate) fn require_readable(app: &App) -> Result<(), Problem> {
     match app.timeline.mode() {
         Mode::Standby if app.timeline.is_standby_readable() => Ok(()),
-        mode => refusal(mode).map_or(Ok(()), Err),
+        mode => require(app, mode),
     }
 }
 

@@ -307,6 +307,11 @@ pub(super) const STANDBY_SILENT: Kind = Kind(
     "Start the standby, or restore its access to the backup's store. If it is gone for good, run `phalanx standby \
      forget NAME`: purges wait for it until then.",
 );
+pub(super) const CLUSTER_HELD: Kind = Kind(
+    "cluster-held",
+    "Mount or repair the backup's store. If it is lost, make sure that no standby serves, and run `phalanx cluster \
+     unseal --standby-lost`.",
+);
 pub(super) const CLUSTER_SEALED: Kind = Kind(
     "cluster-sealed",
     "Finish the switch with `phalanx standby promote`, or cancel it with `phalanx cluster unseal`. Once the standby \

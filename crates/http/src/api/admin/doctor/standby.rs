@@ -13,6 +13,10 @@ const MAX_LAG_S: f64 = 300.0;
 const MAX_SILENCE_S: f64 = 300.0;
 
 pub(super) async fn check(app: &App, within: Duration) -> Vec<Finding> {
+    if app.timeline.is_in_doubt() {
+        let detail = "this node waits to learn from its backup whether a standby has taken over";
+        return vec![finding::CLUSTER_HELD.found(detail)];
+    }
     let has_source = app.doctor.as_ref().is_some_and(Doctor::has_source);
     let applies = has_source || has_backup(app) || !is_serving(app);
     let Some(switch) = app.switch.as_deref().filter(|_| applies) else {
