@@ -119,6 +119,8 @@ fn the_cluster_of_the_manual_has_no_findings_until_a_member_departs_from_it() {
     let hash_of_password = "5e884898da28047151d0e56f8dc6292773603d0d6aabbdd62a11ef721d1542d8";
     let weak =
         format!("[[tokens]]\nname = 'boss'\nsha256 = '{hash_of_password}'\nroles = ['admin']\n");
+    // The two guides' patterns overlap.
+    let policy = policy.replace(block(TENANTS, "One role for all tenants", "toml"), "");
     write(&file, &(policy + block(SECURITY, "Roles", "toml") + &weak));
     let issuer = format!(
         "[[auth.issuers]]\nurl = 'http://{}'\naudience = 'x'\n",
@@ -137,7 +139,7 @@ fn the_cluster_of_the_manual_has_no_findings_until_a_member_departs_from_it() {
     ];
     let found = finds(1, &codes);
     assert_says(&found[0], "[1, 2] and [3]");
-    assert_eq!(found[1]["nodes"], json!([3]));
+    assert_eq!(found[2]["nodes"], json!([3]));
     for node in [2, 3] {
         assert_eq!(finds(node, &codes), found);
     }

@@ -55,8 +55,10 @@ pub(super) async fn open_journal(
             "discarding this node's empty single-node cluster and starting over with the configured peers"
         );
         // Delete the views too. The log that is being discarded may hold a record of event shapes, and the
-        // views' offsets may already be past it.
-        read_side::remove_files(&options.data_dir).map_err(|source| OpenError::Io {
+        // views' offsets may already be past it. The new cluster begins its own backup.
+        let removed = read_side::remove_files(&options.data_dir)
+            .and_then(|()| phalanx_backup::forget_backup(&options.data_dir));
+        removed.map_err(|source| OpenError::Io {
             path: options.data_dir.clone(),
             source: Arc::new(source),
         })?;

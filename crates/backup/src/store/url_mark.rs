@@ -58,7 +58,7 @@ impl UrlMark {
     }
 }
 
-/// Makes an offline data directory forget its backup, because it moves to a new timeline, which has none yet.
+/// Makes an offline data directory forget its backup, because it moves to a new timeline or cluster, which has none yet.
 pub fn forget_backup(data_dir: &Path) -> io::Result<()> {
     files::remove_if_present(&data_dir.join(USED))?;
     files::remove_if_present(&data_dir.join(FOLLOWED))
