@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use harness::backup::{balance, point, restore, status_when};
+use harness::cluster::SOON;
 use harness::http::Request;
 use harness::{client, wait};
 
@@ -18,17 +19,20 @@ fn post_point(body: &str) -> Request {
 fn points_are_named_once_and_need_a_backup() {
     let site = BackupSite::new();
     let node = site.node("a").start();
-    // Wait for the first backup round, or it might upload the commands below.
-    status_when(&mut node.client(), |status| {
-        let shards = status["shards"].as_array();
-        shards.is_some_and(|shards| shards.iter().all(|shard| shard["stored"].is_u64()))
-    });
     fund(&mut node.client(), "a-1", 5);
     let url = format!("http://{}", node.address);
-    let status = node.client().get("/v1/backup").json();
-    // The record of the event shapes may have missed the first round too.
-    let lag = status["lag"]["events"].as_u64();
-    assert!(matches!(lag, Some(2 | 3)), "{status}");
+    // The first round may still be running, and upload a command at once. No other follows for an hour.
+    let mut events = 2;
+    let status = wait::until("a command is not uploaded", SOON, || {
+        events += 1;
+        client::expect_success(&mut node.client(), &client::deposit("a-1", 1));
+        let status = node.client().get("/v1/backup").json();
+        (status["lag"]["events"].as_u64()? > 0).then_some(status)
+    });
+    let shards = status["shards"].as_array().unwrap().iter();
+    let behind =
+        shards.map(|it| it["committed"].as_u64().unwrap() - it["stored"].as_u64().unwrap_or(0));
+    assert_eq!(status["lag"]["events"], behind.sum::<u64>(), "{status}");
     let said = phalanx(&["backup", "point", "v1.2", "--url", &url]).ok();
     assert!(said.contains("point v1.2 is in the store"), "{said}");
     let said = phalanx(&["backup", "status", "--url", &url]).ok();
@@ -58,7 +62,7 @@ fn points_are_named_once_and_need_a_backup() {
     );
     let said = phalanx(&["backup", "verify", "--from", &format!("{}/", site.url)]).ok();
     assert!(
-        said.contains("2 events") && said.contains("point 08:30"),
+        said.contains(&format!("{events} events")) && said.contains("point 08:30"),
         "{said}"
     );
 
