@@ -27,7 +27,8 @@ def history(accounts: int, events: int) -> Iterator[str]:
 
 
 def import_events(binary: str, data: Path, events: Iterator[str]) -> None:
-    command, variables = [binary, "import", "--data-dir", data, "-"], {"PHALANX__CLUSTER__SHARDS": "8"} | os.environ
+    command = [binary, "import", "--data-dir", str(data), "-"]
+    variables = {"PHALANX__CLUSTER__SHARDS": "8"} | os.environ
     with subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, text=True) as process:
         assert process.stdin
         process.stdin.writelines(events)
