@@ -11,8 +11,11 @@ use crate::api::names::StreamName;
 use crate::runtime::shard_term::ShardTerm;
 
 const PAGE_KEYS: usize = 512;
-/// The number of commands with idempotency keys between page reads.
+/// The least number of commands with idempotency keys between page reads.
 const PAGE_INTERVAL: u32 = 4;
+/// A large filter waits one command between pages for so many of its words. Its scan takes long to pay off, and would
+/// otherwise slow thousands of commands after each activation.
+const WORDS_PER_WAIT: usize = 2048;
 /// The number of commands to wait before trying again, after a page read failed or memory was short.
 const RETRY_INTERVAL: u32 = 256;
 /// A new filter's capacity, as a multiple of the key count.
@@ -112,7 +115,8 @@ impl KeyFilter {
             self.insert(hash);
         }
         self.unscanned = unscanned;
-        self.commands_until_page = PAGE_INTERVAL;
+        let wait = u32::try_from(self.words.len() / WORDS_PER_WAIT).unwrap_or(u32::MAX);
+        self.commands_until_page = wait.max(PAGE_INTERVAL);
     }
 
     /// The index of the word that a hash maps to, and the mask of the bits it sets in that word. `None` if the
