@@ -4,16 +4,14 @@
 //! from there through `replication` to the `journal`.
 
 mod access;
-mod builder;
+pub(crate) mod builder;
 mod care;
 #[doc(hidden)]
 pub mod core;
 mod error;
-pub(crate) mod exposure;
 mod format_gate;
 mod groups;
 mod hidden_types;
-pub(crate) mod inheritance;
 mod members;
 mod open_files;
 mod outbox;

@@ -21,7 +21,8 @@ use serde_json::{Value, json};
 
 use super::output;
 use super::settings::{self, problem};
-use crate::node::{NodeBuilder, NodeError, inheritance};
+use crate::node::builder::inheritance;
+use crate::node::{NodeBuilder, NodeError};
 
 /// The maximum column for the comments that show where each setting came from. Without it, one long value would widen
 /// every line.

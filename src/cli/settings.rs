@@ -15,7 +15,7 @@ use phalanx_net::otlp;
 use phalanx_net::tls::{HttpsCertificate, TlsFiles};
 use phalanx_outbox::{Sinks, SourceReaders, endpoints};
 
-use crate::node::exposure::Exposure;
+use crate::node::builder::exposure::Exposure;
 
 /// Loads the settings and checks the certificates, the policy and the key files.
 pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {

@@ -1,6 +1,8 @@
 //! Builds a node from settings and aggregate types.
 
 pub(super) mod application;
+pub(crate) mod exposure;
+pub(crate) mod inheritance;
 mod journal;
 mod launch;
 mod listener;
@@ -39,9 +41,9 @@ use phalanx_domain::{
 };
 use phalanx_modules::EngineOptions;
 
-use super::exposure::Exposure;
+use self::exposure::Exposure;
 use super::process::reload::SettingsFile;
-use super::{NodeError, hidden_types, inheritance};
+use super::{NodeError, hidden_types};
 
 /// The names of the samples' aggregate types.
 pub(super) const SAMPLE_TYPES: [&str; 7] = [

@@ -24,7 +24,7 @@ use phalanx_outbox::endpoints::EndpointError;
 use phalanx_projection::StartError;
 
 use super::builder::application::ApplicationError;
-use super::exposure::Exposure;
+use super::builder::exposure::Exposure;
 use super::members::other_clusters::OtherCluster;
 use super::shapes::ShapeFailure;
 

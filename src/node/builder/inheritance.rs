@@ -19,8 +19,8 @@ use phalanx_journal::{Journal, OpenError};
 use phalanx_modules::offline::Stored;
 use phalanx_net::rpc::inquiry;
 
-use super::builder::{SAMPLE_TYPES, journal_options};
-use super::{NodeError, members, shapes};
+use super::{SAMPLE_TYPES, journal_options};
+use crate::node::{NodeError, members, shapes};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 

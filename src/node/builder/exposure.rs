@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use phalanx_base::settings::Settings;
 
-use super::members;
+use crate::node::members;
 
 /// A port that would be open to the network without protection.
 #[derive(Debug, thiserror::Error)]
