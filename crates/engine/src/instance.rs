@@ -12,50 +12,12 @@ use rquickjs::{
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::console::{self, Console};
+use crate::files::{GLOBALS, GLOBALS_2, NATIVE, RUNTIME};
 use crate::location::SourceFile;
 use crate::protocol::{Limits, Loaded, MAX_MESSAGE_CHARS, Printed, ScriptFailure};
 use crate::random::Random;
 use crate::values;
 use crate::zones::{self, Zones};
-
-/// Embeds files from `runtime/` as `(module name, source)` pairs. List each file after those that it imports.
-macro_rules! runtime_files {
-    ($($name:literal),*) => {
-        &[$((concat!("phalanx:/", $name), include_str!(concat!("../runtime/", $name)))),*]
-    };
-}
-const GLOBALS: &[(&str, &str)] = runtime_files!("clock.js", "globals.js");
-/// The extra globals of `api: 2` and `api: 3`.
-const GLOBALS_2: &[(&str, &str)] =
-    runtime_files!("intl.js", "search-params.js", "sort.js", "globals2.js");
-const NATIVE: &[(&str, &str)] = runtime_files!("json.js", "native.js");
-const RUNTIME: &[(&str, &str)] = runtime_files!(
-    "declared.js",
-    "schema.js",
-    "mistakes.js",
-    "manifest.js",
-    "bare-fields.js",
-    "columns.js",
-    "short-forms.js",
-    "keywords.js",
-    "strict.js",
-    "load.js",
-    "conversions.js",
-    "states.js",
-    "unchanged.js",
-    "calls.js",
-    "cron.js",
-    "sends.js",
-    "effects.js",
-    "random.js",
-    "rows.js",
-    "unique.js",
-    "runner.js",
-    "inboxes.js",
-    "transactions.js",
-    "ahead.js",
-    "main.js"
-);
 
 /// The length at which the list of a definition's mistakes is cut.
 const MAX_MISTAKES_CHARS: usize = 16 * MAX_MESSAGE_CHARS;
@@ -297,6 +259,10 @@ fn start<'js>(
         console.print(&text, level, stack);
     };
     host.set("print", Function::new(ctx.clone(), print)?)?;
+    evaluate(
+        ctx,
+        &[("phalanx:/version.js", include_str!("../runtime/version.js"))],
+    )?;
     let mut globals = evaluate(ctx, GLOBALS)?;
     if api > 1 {
         let zones = Zones::default();

@@ -8,6 +8,7 @@
 
 mod connection;
 mod console;
+mod files;
 mod instance;
 mod location;
 mod pool;
