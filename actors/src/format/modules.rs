@@ -150,6 +150,11 @@ pub fn content_of(record: &Record) -> Option<Content> {
     Some(Content { revision, text })
 }
 
+/// Whether a record holds a manifest with a `runtime`, which format 6 releases would ignore.
+pub(super) fn needs_format_7(record: &Record) -> bool {
+    content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":7,"#))
+}
+
 /// The first record of a stream of [`ModuleLog`], for a journal that is written without a node.
 ///
 /// # Errors

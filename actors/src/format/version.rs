@@ -1,5 +1,6 @@
 //! The data formats that this release writes, and which of them a record needs.
 
+use super::modules;
 use super::record::Record;
 
 /// The hidden type that holds the shapes of a cluster's events.
@@ -15,6 +16,9 @@ pub const NEWEST: u32 = 7;
 /// A record that the last release would misread must get [`NEWEST`] here, and may be proposed only if the journal's
 /// `accepted_format` has reached that.
 #[must_use]
-pub fn required(_record: &Record) -> u32 {
-    BASE
+pub fn required(record: &Record) -> u32 {
+    match modules::needs_format_7(record) {
+        true => NEWEST,
+        false => BASE,
+    }
 }

@@ -117,9 +117,7 @@ impl Scripted {
 
     fn attempt(&self, state: &State) -> Attempt {
         let (code, bytes) = (&self.0.code, state.known_bytes());
-        // Do not cache the state in development mode: each command is repeated there in a fresh JavaScript context,
-        // which has no cache.
-        let keeps = bytes >= LARGE_STATE_BYTES && !code.is_development;
+        let keeps = bytes >= LARGE_STATE_BYTES;
         Attempt {
             source: state.source(&code.evictions),
             keep: keeps.then(next_token),

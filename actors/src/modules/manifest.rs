@@ -8,7 +8,7 @@
     reason = "the fields mirror a module's definition, which the manual documents"
 )]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -23,8 +23,11 @@ pub struct Manifest {
     /// The data format that the module requires, if that is later than format 3.
     #[serde(default)]
     pub format: u32,
-    #[serde(default = "first_api")]
+    #[serde(default = "first")]
     pub api: u8,
+    /// The runtime that the version was deployed under, and keeps. It is filled in during deployment.
+    #[serde(default = "first")]
+    pub runtime: u8,
     /// A retired event's `replace` function may return older versions of other events. This records those versions, by
     /// aggregate type. It is filled in during deployment.
     #[serde(default)]
@@ -141,6 +144,12 @@ pub struct InboxManifest {
     /// Whether the inbox has a `decode` function for the records of sources.
     #[serde(default)]
     pub has_decode: bool,
+    /// A hash of the source of its `id` function. Like `targets`, it is absent in manifests of the first runtime.
+    #[serde(default)]
+    pub id_hash: Option<u32>,
+    /// The expressions with which the source of its `map` names aggregates and transactions.
+    #[serde(default)]
+    pub targets: BTreeSet<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -186,7 +195,7 @@ pub struct CallManifest {
     pub endpoint: String,
 }
 
-fn first_api() -> u8 {
+fn first() -> u8 {
     1
 }
 

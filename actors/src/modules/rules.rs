@@ -295,6 +295,10 @@ impl Rules for Scripted {
         Some(self.0.code.revision)
     }
 
+    fn runtime(&self) -> Option<u8> {
+        Some(self.0.code.manifest.runtime)
+    }
+
     fn recorded_hash(&self, record: &Record) -> Option<StateHash> {
         revision_of(record).filter(|it| *it >= self.0.code.refolded)?;
         RecordView::open(&record.bytes).ok()?.state_hash()

@@ -283,9 +283,9 @@ impl TransactionCode {
             };
             request.send::<Decided>(&*self.code.script)
         };
-        // A large state is cached in an engine, and development mode repeats each command by itself.
+        // A large state is cached in an engine.
         let is_small = |state: &RawValue| state.get().len() < LARGE_STATE_BYTES;
-        let decides_commands = !self.code.is_development && states.iter().all(|it| is_small(it));
+        let decides_commands = states.iter().all(|it| is_small(it));
         let decided = match call(decides_commands) {
             // A command may have exceeded a limit. It must fail in a call of its own, so that the answer names it.
             Err(ScriptError::Failed { step, .. }) if decides_commands && step != OWN_STEP => {

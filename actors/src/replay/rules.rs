@@ -81,6 +81,11 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
         None
     }
 
+    /// For a module's aggregate type, the runtime that its code was deployed under.
+    fn runtime(&self) -> Option<u8> {
+        None
+    }
+
     /// Returns the state hash stored in the record, if any. Returns `None` if the record was written by a module
     /// revision that is expected to compute different states.
     fn recorded_hash(&self, record: &Record) -> Option<StateHash> {

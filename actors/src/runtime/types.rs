@@ -421,6 +421,13 @@ impl TypeRegistry {
         self.erased(aggregate_type)?.rules.revision()
     }
 
+    /// The runtime that a type's module was deployed under; `None` if the type is written in Rust or is not registered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn runtime_of(&self, aggregate_type: &str) -> Option<u8> {
+        self.erased(aggregate_type)?.rules.runtime()
+    }
+
     pub(crate) fn erased(&self, name: &str) -> Option<&Arc<ErasedType>> {
         let public = self.types.get(name).map(|(_, erased)| erased);
         public.or_else(|| self.hidden.get(name))

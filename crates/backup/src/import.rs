@@ -7,6 +7,7 @@
 mod cloud_event;
 mod input;
 mod order;
+mod runtimes;
 mod seen;
 
 use std::collections::HashMap;
@@ -28,6 +29,7 @@ use tokio::io::AsyncRead;
 use self::cloud_event::{CloudEvent, text, time};
 use self::input::{Input, Location, Next, SyntaxError};
 use self::order::FileOrder;
+pub use self::runtimes::types_of_first_runtime;
 use self::seen::{Digest, Numbered, Seen};
 use super::new_directory::{DirectoryError, NewDirectory};
 

@@ -47,7 +47,7 @@ pub use self::erasure::{ErasureReport, KeptRecord, Remains, TakenValue, erased_b
 pub use self::error::BackupError;
 pub use self::follower::MOVED_TYPES;
 pub use self::history::{Leftovers, Survey, stored_positions, survey};
-pub use self::import::{Imported, import};
+pub use self::import::{Imported, import, types_of_first_runtime};
 pub use self::objects::Point;
 pub use self::restore::{RestoreOptions, Restored, restore};
 pub use self::service::{Backup, PointError};

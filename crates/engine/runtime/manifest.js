@@ -194,7 +194,22 @@ function inbox(value, path) {
   if (it.decode !== undefined) callable(it.decode, `${path}.decode`);
   if (it.id !== undefined) callable(it.id, `${path}.id`);
   callable(it.map, `${path}.map`);
-  return { description: description(it, path), isPlain: it.id !== undefined, ...(it.decode !== undefined && { hasDecode: true }) };
+  return {
+    description: description(it, path),
+    isPlain: it.id !== undefined,
+    ...(it.decode !== undefined && { hasDecode: true }),
+    ...(it.id !== undefined && { idHash: hash(String(it.id)) }),
+    targets: targetsIn(String(it.map)),
+  };
+}
+
+/**
+ * The expressions with which a function's source names the targets of its commands. It does not show those of its helpers.
+ * @param {string} code
+ */
+function targetsIn(code) {
+  const found = code.replace(/\s+/g, "").matchAll(/[{,](transaction:[^,}]+)|[{,](send:[^,}]+)(?:[^{]*?,(id(?::[^,]+?)?)(?=,|\}[\])]))?/g);
+  return Array.from(found, ([, transaction, send, id]) => (transaction ?? `${send}, ${id ?? "id"}`).replaceAll("'", '"').toWellFormed());
 }
 
 /**

@@ -1,23 +1,23 @@
 //! One module in a QuickJS runtime of its own.
 
-use std::cell::Cell;
+use std::collections::VecDeque;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
-use rquickjs::convert::Coerced;
 use rquickjs::{
     CatchResultExt as _, CaughtError, Context, Ctx, Exception, Function, Module, Object,
     Persistent, Runtime, Value,
 };
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::ClockId;
 
-use crate::console::{self, Console};
+use crate::budget::{Budget, cpu_time};
 use crate::files::{GLOBALS, GLOBALS_2, NATIVE, RUNTIME};
+use crate::heap::Heap;
 use crate::location::SourceFile;
-use crate::protocol::{Limits, Loaded, MAX_MESSAGE_CHARS, Printed, ScriptFailure};
+use crate::protocol::{Cause, Dialect, Limits, Loaded, MAX_MESSAGE_CHARS, Printed, ScriptFailure};
 use crate::random::Random;
-use crate::values;
+use crate::reporter::Reporter;
 use crate::zones::{self, Zones};
+use crate::{console, math, values};
 
 /// The length at which the list of a definition's mistakes is cut.
 const MAX_MISTAKES_CHARS: usize = 16 * MAX_MESSAGE_CHARS;
@@ -25,72 +25,18 @@ const MAX_MISTAKES_CHARS: usize = 16 * MAX_MESSAGE_CHARS;
 const MAX_STACK_BYTES: usize = 1 << 20;
 /// Cached states may use at most `1 / CACHE_SHARE` of the heap, by their estimated size.
 const CACHE_SHARE: usize = 4;
-/// A call that runs a batch of view events starts no new event after this time, to avoid delaying commands.
-const BATCH_TIME: Duration = Duration::from_millis(10);
 /// Replaying events may use this multiple of the heap limit, because the starting state and the remaining events are
 /// on the heap too.
 const LONG_CALL_HEAPS: usize = 3;
-/// The time at the top level of an `api: 3` module that repeats a call. It differs from the usual 0 in every unit of
-/// the calendar.
+/// Replaying events may use this multiple of the stack, because it reaches `evolve` through other frames than a
+/// command does, and the frames of another build may be larger.
+const LONG_CALL_STACKS: usize = 2;
+/// The time at the top level of a module that repeats a call. It differs from the usual 0 in every unit of the calendar.
 const REPEAT_LOAD_TIME_MS: f64 = 1_000_000_123_456.0;
 
-pub(crate) fn cpu_time(clock: ClockId) -> Duration {
-    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
-}
-
-/// The CPU time of the running call, as the interrupt handler sees it.
-#[derive(Debug, Default)]
-struct Budget {
-    limit: Cell<Duration>,
-    /// The thread's CPU time at which the call is interrupted. It is set at the first interrupt check,
-    /// which comes after a few thousand instructions, so that most calls never read the CPU clock.
-    deadline: Cell<Option<Duration>>,
-    is_exceeded: Cell<bool>,
-    /// The CPU limit per event, after input parsing.
-    event_limit: Cell<Duration>,
-    /// The time after which the call starts no new event.
-    slice: Cell<Duration>,
-    /// When the call's first event began.
-    began: Cell<Option<Instant>>,
-}
-
-impl Budget {
-    fn begin(&self, limit: Duration) {
-        self.limit.set(limit);
-        self.deadline.set(None);
-        self.is_exceeded.set(false);
-    }
-
-    /// Starts the CPU budget of a call. Parsing the input always gets the higher CPU limit of a long call,
-    /// even if `is_long` is false, because the input may hold a state that grew large while it was cached.
-    fn begin_call(&self, limits: Limits, is_long: bool) {
-        self.begin(limits.cpu_of(true));
-        self.event_limit.set(limits.cpu_of(is_long));
-        // A call can overrun `slice` by one event. Even then it ends well before the watchdog's limit and the socket
-        // timeout.
-        self.slice
-            .set(if is_long { limits.cpu } else { BATCH_TIME });
-        self.began.set(None);
-    }
-
-    /// Restarts the CPU limit for the next event or command. Returns whether the call has time left.
-    fn next_event(&self) -> bool {
-        self.deadline.set(None);
-        self.limit.set(self.event_limit.get());
-        let now = Instant::now();
-        let began = self.began.get().unwrap_or(now);
-        self.began.set(Some(began));
-        now - began < self.slice.get()
-    }
-
-    fn check(&self) -> bool {
-        let now = cpu_time(ClockId::ThreadCPUTime);
-        let deadline = self.deadline.get().unwrap_or(now + self.limit.get());
-        self.deadline.set(Some(deadline));
-        self.is_exceeded.set(now > deadline);
-        now > deadline
-    }
-}
+const OLD_API: &str = "new source needs `export default {api: 3, ...}`; to move up from `api` 1 or 2, write `api: 3`, \
+    and correct what the deployment and your tests then name (docs/upgrade.md). Stored versions keep running, and \
+    `phalanx modules activate` brings one back";
 
 /// Why a module does not load under one `api`.
 pub(crate) struct LoadFailure {
@@ -110,45 +56,49 @@ impl From<LoadFailure> for ScriptFailure {
     }
 }
 
+/// What a call has depended on besides its input.
+#[derive(Debug)]
+pub(crate) struct Circumstances {
+    random: VecDeque<String>,
+    /// How many events it has had time for.
+    events: usize,
+}
+
 /// A loaded module.
 pub(crate) struct Instance {
     /// What `start` of `runtime/main.js` has returned. It must be dropped before the context.
     exports: Persistent<Object<'static>>,
     context: Context,
     reporter: Reporter,
-    pub(crate) random: Rc<Random>,
+    pub(crate) runtime: u8,
+    random: Rc<Random>,
     /// The initial states of all types, as text.
     pub(crate) initial_states: String,
-    /// Whether the instance must be reloaded because it ran out of memory, which cached states may have filled.
+    /// Whether the instance must be reloaded, as after running out of memory, which cached states may have filled.
     pub(crate) needs_reload: bool,
 }
 
 impl Instance {
-    /// `is_repeat` is for an instance that repeats a call in development.
+    /// `is_repeat` is for an instance that repeats another's calls.
     pub(crate) fn load(
         name: &str,
         source: &str,
         limits: Limits,
-        api: u8,
+        dialect: Dialect,
         is_repeat: bool,
     ) -> Result<(Self, Loaded), LoadFailure> {
-        let began = cpu_time(ClockId::ThreadCPUTime);
+        let (began, api) = (cpu_time(ClockId::ThreadCPUTime), dialect.api);
+        let (budget, heap) = (Rc::new(Budget::default()), Rc::new(Heap::default()));
         // A failure to create the runtime is not the module's fault, so panic instead of returning `LoadFailure`.
-        let runtime = Runtime::new().expect("failed to allocate memory for QuickJS");
-        runtime.set_memory_limit(limits.heap_bytes);
+        let runtime = Runtime::new_with_alloc(heap.allocator());
+        let runtime = runtime.expect("failed to allocate memory for QuickJS");
         runtime.set_max_stack_size(MAX_STACK_BYTES);
-        let budget = Rc::new(Budget::default());
-        budget.begin(limits.cpu_of(true));
-        let checked = Rc::clone(&budget);
-        runtime.set_interrupt_handler(Some(Box::new(move || checked.check())));
         let context = Context::full(&runtime).expect("failed to allocate memory for QuickJS");
-        let file = SourceFile::new(name, source);
-        let reporter = Reporter {
-            file,
-            limits,
-            budget,
-            console: Rc::default(),
-        };
+        budget.begin(limits.cpu_of(true));
+        heap.begin(limits.heap_bytes);
+        math::select(dialect.runtime);
+        let reporter = Reporter::new(SourceFile::new(name, source), limits, budget, heap);
+        reporter.watch(&runtime);
         let random = Rc::new(Random::default());
         let mut declared = None;
         let (exports, manifest, initial_states) = context.with(|ctx| {
@@ -157,21 +107,21 @@ impl Instance {
                 &reporter,
                 &random,
                 source,
-                api,
+                dialect,
                 is_repeat,
                 &mut declared,
             )
             .and_then(|it| Ok((it.get("manifest")?, it.get("initialStates")?, it)));
             let max_chars = declared.map_or(MAX_MESSAGE_CHARS, |_| MAX_MISTAKES_CHARS);
-            match started.catch(&ctx) {
+            match settle(&ctx, &reporter, started) {
                 Ok((manifest, states, exports)) => {
                     Ok((Persistent::save(&ctx, exports), manifest, states))
                 }
                 Err(error) => Err(LoadFailure {
+                    is_over_limit: reporter.is_over_limit(),
                     detail: reporter.explain(&error, max_chars),
                     api,
                     declared,
-                    is_over_limit: reporter.budget.is_exceeded.get() || is_out_of_memory(&error),
                 }),
             }
         })?;
@@ -185,6 +135,7 @@ impl Instance {
             exports,
             context,
             reporter,
+            runtime: dialect.runtime,
             random,
             initial_states,
             needs_reload: false,
@@ -198,22 +149,47 @@ impl Instance {
         self.reporter.console.take(&self.reporter.file)
     }
 
+    /// The circumstances of the last call.
+    pub(crate) fn circumstances(&self) -> Circumstances {
+        Circumstances {
+            random: self.random.recorded(),
+            events: self.reporter.budget.events(),
+        }
+    }
+
+    /// Makes a call as another instance has, but with the limits of a long call. Returns `None` if it exceeds them.
+    pub(crate) fn repeat(
+        &mut self,
+        input: &str,
+        circumstances: &Circumstances,
+    ) -> Option<Result<String, ScriptFailure>> {
+        self.random.replay(circumstances.random.clone());
+        self.reporter.budget.fix_events(circumstances.events);
+        match self.call(input, true) {
+            Err(failure) if failure.cause != Cause::Code => None,
+            result => Some(result),
+        }
+    }
+
     pub(crate) fn call(&mut self, input: &str, is_long: bool) -> Result<String, ScriptFailure> {
-        let reporter = &self.reporter;
-        reporter.budget.begin_call(reporter.limits, is_long);
-        reporter.console.begin_call();
-        self.random.begin_call();
-        let heaps = if is_long { LONG_CALL_HEAPS } else { 1 };
+        let (reporter, runtime) = (&self.reporter, self.context.runtime());
+        let (heaps, stacks) = match is_long {
+            true => (LONG_CALL_HEAPS, LONG_CALL_STACKS),
+            false => (1, 1),
+        };
         let heap_bytes = reporter.limits.heap_bytes.saturating_mul(heaps);
-        self.context.runtime().set_memory_limit(heap_bytes);
+        reporter.begin_call(is_long, heap_bytes);
+        runtime.set_max_stack_size(MAX_STACK_BYTES * stacks);
+        self.random.begin_call();
+        math::select(self.runtime);
         let result = self.context.with(|ctx| {
             let exports = self.exports.clone().restore(&ctx);
-            let exports = exports.map_err(|error| (ScriptFailure::new(error.to_string()), true))?;
+            let exports = exports.map_err(|error| ScriptFailure::new(error.to_string()))?;
             let function = |name| exports.get::<_, Function<'_>>(name);
             let output = function("call").and_then(|call| call.call((input,)));
-            output.catch(&ctx).map_err(|error| {
+            settle(&ctx, reporter, output).map_err(|error| {
+                let cause = reporter.cause();
                 let mut detail = reporter.explain(&error, MAX_MESSAGE_CHARS);
-                reporter.budget.begin(reporter.limits.cpu);
                 if let Ok(place) = function("place")
                     .and_then(|it| it.call::<_, String>(()))
                     .catch(&ctx)
@@ -221,17 +197,36 @@ impl Instance {
                     detail = format!("{detail} (in {place})");
                 }
                 let step = function("step").and_then(|it| it.call(())).catch(&ctx);
-                let failure = ScriptFailure {
+                ScriptFailure {
                     step: step.unwrap_or(0),
+                    cause,
                     ..ScriptFailure::new(detail)
-                };
-                (failure, is_out_of_memory(&error))
+                }
             })
         });
-        result.map_err(|(failure, needs_reload)| {
-            self.needs_reload = needs_reload;
-            failure
+        result.inspect_err(|failure| {
+            self.needs_reload |= failure.cause == Cause::Heap || runtime.is_job_pending();
         })
+    }
+}
+
+/// Ends a call. Runs the jobs of its promises, which would otherwise pile up. Fails it if it has exceeded a limit, even
+/// if the module has caught that error: a replay has other limits, and would take another path.
+fn settle<'js, T>(
+    ctx: &Ctx<'js>,
+    reporter: &Reporter,
+    result: rquickjs::Result<T>,
+) -> Result<T, CaughtError<'js>> {
+    let result = result.catch(ctx);
+    // A job that fails leaves the later ones in the queue.
+    while !reporter.is_over_limit()
+        && let Err(error) = ctx.drain_jobs()
+    {
+        drop(error.into_value(ctx));
+    }
+    match result {
+        Ok(_) if reporter.is_over_limit() => Err(CaughtError::Error(rquickjs::Error::Unknown)),
+        result => result,
     }
 }
 
@@ -241,7 +236,7 @@ fn start<'js>(
     reporter: &Reporter,
     random: &Rc<Random>,
     source: &str,
-    api: u8,
+    Dialect { api, runtime }: Dialect,
     is_repeat: bool,
     declared: &mut Option<u8>,
 ) -> rquickjs::Result<Object<'js>> {
@@ -259,10 +254,9 @@ fn start<'js>(
         console.print(&text, level, stack);
     };
     host.set("print", Function::new(ctx.clone(), print)?)?;
-    evaluate(
-        ctx,
-        &[("phalanx:/version.js", include_str!("../runtime/version.js"))],
-    )?;
+    let version = format!("export const RUNTIME = {runtime};");
+    evaluate(ctx, &[("phalanx:/version.js", &version)])?;
+    math::install(ctx, runtime)?;
     let mut globals = evaluate(ctx, GLOBALS)?;
     if api > 1 {
         let zones = Zones::default();
@@ -272,7 +266,7 @@ fn start<'js>(
         host.set("parseQuery", Function::new(ctx.clone(), parse_query)?)?;
         globals = evaluate(ctx, GLOBALS_2)?;
     }
-    if is_repeat && api >= 3 {
+    if is_repeat {
         host.set("loadTime", REPEAT_LOAD_TIME_MS)?;
     }
     let install: Function<'_> = globals.get("install")?;
@@ -286,6 +280,9 @@ fn start<'js>(
         .into_iter()
         .find(|it| stated == Some(f64::from(*it)));
     *declared = Some(later.unwrap_or(1));
+    if runtime > 1 && later != Some(3) {
+        return Err(Exception::from_message(ctx.clone(), OLD_API)?.throw());
+    }
     // The later versions share their globals.
     if later.is_some() != (api > 1) {
         return Err(Exception::throw_type(ctx, "`api` must be a constant"));
@@ -293,7 +290,7 @@ fn start<'js>(
     let budget = Rc::clone(&reporter.budget);
     let next_event = Function::new(ctx.clone(), move || budget.next_event())?;
     let random = Rc::clone(random);
-    let random_hex = move |count: u16| random.hex(count, limits.is_development);
+    let random_hex = move |count: u16| random.hex(count);
     let random_hex = Function::new(ctx.clone(), random_hex)?;
     let cache_bytes = limits.heap_bytes / CACHE_SHARE;
     let arguments = (
@@ -349,75 +346,4 @@ fn parse_url(text: String, base: Option<String>) -> Option<Vec<String>> {
 fn parse_query(query: String) -> Vec<Vec<String>> {
     let pairs = url::form_urlencoded::parse(query.as_bytes()).into_owned();
     pairs.map(|(name, value)| vec![name, value]).collect()
-}
-
-/// A thrown `null` counts too, because QuickJS throws it when it cannot even allocate the error object.
-fn is_out_of_memory(error: &CaughtError<'_>) -> bool {
-    match error {
-        CaughtError::Exception(error) => error.message().is_some_and(|it| it == "out of memory"),
-        CaughtError::Value(value) => value.is_null(),
-        CaughtError::Error(error) => matches!(error, rquickjs::Error::Allocation),
-    }
-}
-
-/// Formats a module's failures.
-struct Reporter {
-    file: SourceFile,
-    limits: Limits,
-    budget: Rc<Budget>,
-    console: Rc<Console>,
-}
-
-impl Reporter {
-    fn explain(&self, error: &CaughtError<'_>, max_chars: usize) -> String {
-        let message = if self.budget.is_exceeded.get() {
-            let limit = self.budget.limit.get().as_millis();
-            format!("the call took more than {limit} ms of CPU time (modules.cpu_limit_ms)")
-        } else if is_out_of_memory(error) {
-            let limit = self.limits.heap_bytes;
-            format!("the call needs more than {limit} bytes of memory (modules.heap_bytes)")
-        } else {
-            message_of(error).chars().take(max_chars).collect()
-        };
-        let frames = match error {
-            CaughtError::Exception(error) => self.file.frames(&error.stack().unwrap_or_default()),
-            CaughtError::Value(_) | CaughtError::Error(_) => Vec::new(),
-        };
-        if self.limits.is_development && frames.len() > 1 {
-            let trace = format!("{message}\n  at {}", frames.join("\n  at "));
-            self.console.show_trace(trace);
-        }
-        format!("{}: {message}", frames.first().unwrap_or(&self.file.name))
-    }
-}
-
-fn message_of(error: &CaughtError<'_>) -> String {
-    match error {
-        CaughtError::Exception(error) => {
-            let message = error.message().unwrap_or_default();
-            match error.get::<_, String>("name").as_deref() {
-                Ok("ContractError") | Err(_) => message,
-                Ok(_) if message.starts_with("could not load module") => format!(
-                    "{message}: a module must be one file without imports; use `phalanx deploy`, which bundles \
-                     imported files"
-                ),
-                Ok(name) if message.contains("read-only") || message.contains("not extensible") => {
-                    format!(
-                        "{name}: {message}; states and events are frozen, so return a changed copy"
-                    )
-                }
-                Ok(name) => format!("{name}: {message}"),
-            }
-        }
-        CaughtError::Value(value) => {
-            let json = value.ctx().json_stringify(value.clone()).catch(value.ctx());
-            let text = json.ok().flatten().and_then(|it| it.to_string().ok());
-            let text = text.or_else(|| Some(value.get::<Coerced<String>>().ok()?.0));
-            format!("it threw {}", text.unwrap_or_default())
-        }
-        CaughtError::Error(rquickjs::Error::WouldBlock) => {
-            "the module awaits a promise that never settles".to_owned()
-        }
-        CaughtError::Error(error) => error.to_string(),
-    }
 }

@@ -3,6 +3,7 @@
 //! Calls are synchronous, like those of an aggregate in Rust. A call that takes longer than a millisecond moves
 //! off its Tokio worker, so a module never delays a Raft heartbeat.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +13,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use crate::connection::{Connection, SHORT_WAIT, blocking};
-use crate::protocol::{Limits, Loaded, Printed, Reply, Request, ScriptFailure};
+use crate::protocol::{
+    Cause, Dialect, Limits, Loaded, Printed, RUNTIME, Reply, Request, ScriptFailure,
+};
 
 /// Commands are refused while this many calls are waiting for an engine, because each waiting call
 /// holds a thread.
@@ -46,26 +49,33 @@ pub struct Program {
     id: u64,
     name: String,
     source: Arc<str>,
-    api: Option<u8>,
+    dialect: Option<Dialect>,
 }
 
 impl Program {
-    /// Programs with the same `id` must have the same name and source.
+    /// New source, which must have `api: 3`. Programs with the same `id` must have the same name, source and runtime.
     #[must_use]
     pub fn new(id: u64, name: &str, source: Arc<str>) -> Self {
+        let (api, runtime) = (3, RUNTIME);
         Self {
             id,
             name: name.to_owned(),
             source,
-            api: None,
+            dialect: Some(Dialect { api, runtime }),
         }
     }
 
-    /// Sets the module's `api` version, as its manifest states it. Without this, an engine finds the
-    /// version by trying to load the module with each one.
+    /// Makes this a stored version, whose manifest has these numbers.
     #[must_use]
-    pub fn with_api(mut self, api: u8) -> Self {
-        self.api = Some(api);
+    pub fn stored(mut self, api: u8, runtime: u8) -> Self {
+        self.dialect = Some(Dialect { api, runtime });
+        self
+    }
+
+    /// Makes this a version of the first runtime, without its manifest. An engine finds its `api` by trying each one.
+    #[must_use]
+    pub fn of_first_runtime(mut self) -> Self {
+        self.dialect = None;
         self
     }
 
@@ -152,6 +162,8 @@ pub struct Engines {
     limits: Limits,
     slots: Mutex<Slots>,
     freed: Condvar,
+    /// The ids of the programs in which a repeat has found a difference.
+    impure: Mutex<BTreeSet<u64>>,
 }
 
 impl Engines {
@@ -164,7 +176,25 @@ impl Engines {
             limits,
             slots: Mutex::new(Slots { all, waiting: 0 }),
             freed: Condvar::new(),
+            impure: Mutex::default(),
         }
+    }
+
+    /// Whether a command has had another result in a fresh instance. From then on, all the program's commands are
+    /// repeated.
+    pub fn is_impure(&self, program: &Program) -> bool {
+        self.impure.lock().contains(&program.id)
+    }
+
+    fn repeats_all(&self, program: &Program) -> bool {
+        self.limits.is_development || self.is_impure(program)
+    }
+
+    fn failed(&self, program: &Program, failure: ScriptFailure) -> EngineError {
+        if failure.cause == Cause::Difference {
+            self.impure.lock().insert(program.id);
+        }
+        failure.into()
     }
 
     /// Evaluates a module and validates its default export.
@@ -185,6 +215,7 @@ impl Engines {
             input: call.input.into(),
             is_long: call.is_long,
             is_command: call.is_command,
+            repeats_all: self.repeats_all(program),
         };
         let mut lease = self.lease(call.engine, call.is_command)?;
         // Calls have no side effects, so retry once if the engine dies. The loop allows more attempts than
@@ -198,7 +229,7 @@ impl Engines {
                         printed,
                     });
                 }
-                Some(Reply::Failed(failure)) => return Err(failure.into()),
+                Some(Reply::Failed(failure)) => return Err(self.failed(program, failure)),
                 Some(Reply::NotLoaded | Reply::Loaded(_) | Reply::Batch(_)) | None => {
                     self.load_into(&mut lease, program)?;
                 }
@@ -238,6 +269,7 @@ impl Engines {
             id: program.id,
             inputs: inputs.into(),
             is_folds,
+            repeats_all: self.repeats_all(program),
         };
         let Ok(mut lease) = self.lease(engine, !is_folds) else {
             return Vec::new();
@@ -254,7 +286,7 @@ impl Engines {
                 engine,
                 printed,
             })),
-            Reply::Failed(failure) => Some(Err(failure.into())),
+            Reply::Failed(failure) => Some(Err(self.failed(program, failure))),
             Reply::NotLoaded | Reply::Loaded(_) | Reply::Batch(_) => None,
         });
         results.collect()
@@ -266,7 +298,7 @@ impl Engines {
             name: program.name.as_str().into(),
             source: (&*program.source).into(),
             limits: self.limits,
-            api: program.api,
+            dialect: program.dialect,
         };
         // The source exceeds the socket's buffer, so even writing it may block.
         blocking(|| {

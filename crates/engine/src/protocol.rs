@@ -16,6 +16,18 @@ const LONG_CALL_FACTOR: u32 = 10;
 /// Error messages and console lines are truncated to this length, since one may quote a whole state.
 pub(crate) const MAX_MESSAGE_CHARS: usize = 1000;
 
+/// The runtime of new source. Must match `runtime/version.js`.
+pub const RUNTIME: u8 = 2;
+
+/// The rules under which a version of a module runs.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Dialect {
+    /// The module names this itself.
+    pub(crate) api: u8,
+    /// The runtime that was the newest when the version was deployed.
+    pub(crate) runtime: u8,
+}
+
 /// A module's resource limits.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Limits {
@@ -23,7 +35,7 @@ pub struct Limits {
     pub cpu: Duration,
     /// The heap of one module in one engine.
     pub heap_bytes: usize,
-    /// Prints `console.log` and stack traces, and reruns commands to detect mutable module state.
+    /// Prints `console.log` and stack traces, and repeats every command.
     pub is_development: bool,
 }
 
@@ -40,20 +52,23 @@ pub(crate) enum Request<'a> {
         name: Cow<'a, str>,
         source: Cow<'a, str>,
         limits: Limits,
-        /// The module's `api` version, or `None` if the engine must detect it.
-        api: Option<u8>,
+        /// `None` for the first runtime, with an `api` that the engine must detect.
+        dialect: Option<Dialect>,
     },
     Call {
         id: u64,
         input: Cow<'a, str>,
         is_long: bool,
         is_command: bool,
+        /// Whether to repeat a command in a fresh instance even if it is not in the sample.
+        repeats_all: bool,
     },
     /// Several commands, or several folds. The limits apply to each one separately, as if it were a `Call`.
     Batch {
         id: u64,
         inputs: Cow<'a, [String]>,
         is_folds: bool,
+        repeats_all: bool,
     },
 }
 
@@ -91,6 +106,16 @@ pub struct Printed {
     pub text: String,
 }
 
+/// The kind of a [`ScriptFailure`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Cause {
+    Code,
+    CpuTime,
+    Heap,
+    /// The call has another result in a fresh instance.
+    Difference,
+}
+
 /// A module's code has thrown, exceeded a limit or broken its contract.
 #[derive(Debug, Clone, Serialize, Deserialize, thiserror::Error)]
 #[error("{detail}")]
@@ -103,6 +128,7 @@ pub struct ScriptFailure {
     pub api: Option<u8>,
     /// What the call had printed.
     pub printed: Vec<Printed>,
+    pub(crate) cause: Cause,
 }
 
 impl ScriptFailure {
@@ -112,6 +138,7 @@ impl ScriptFailure {
             step: 0,
             api: None,
             printed: Vec::new(),
+            cause: Cause::Code,
         }
     }
 }

@@ -6,8 +6,7 @@ use std::collections::VecDeque;
 use rand::TryRngCore as _;
 use rand::rngs::OsRng;
 
-/// Reads random bytes from the OS. In development mode each command is repeated, so the values of the
-/// first run are recorded.
+/// Reads random bytes from the OS. A call may be repeated, so its values are recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Random {
     recorded: RefCell<VecDeque<String>>,
@@ -19,13 +18,18 @@ impl Random {
         self.recorded.borrow_mut().clear();
     }
 
-    /// Makes this generator first repeat the values that the generator `first` produced in its latest module call.
-    pub(crate) fn replay(&self, first: &Self) {
-        self.replayed.replace(first.recorded.borrow().clone());
+    /// The values of the latest module call.
+    pub(crate) fn recorded(&self) -> VecDeque<String> {
+        self.recorded.borrow().clone()
+    }
+
+    /// Makes this generator first return `values`.
+    pub(crate) fn replay(&self, values: VecDeque<String>) {
+        self.replayed.replace(values);
     }
 
     /// Returns `count` random bytes as lower-case hex.
-    pub(crate) fn hex(&self, count: u16, records: bool) -> String {
+    pub(crate) fn hex(&self, count: u16) -> String {
         if let Some(hex) = self.replayed.borrow_mut().pop_front() {
             return hex;
         }
@@ -38,9 +42,7 @@ impl Random {
         let hex: String = digits
             .filter_map(|digit| char::from_digit(u32::from(digit), 16))
             .collect();
-        if records {
-            self.recorded.borrow_mut().push_back(hex.clone());
-        }
+        self.recorded.borrow_mut().push_back(hex.clone());
         hex
     }
 }

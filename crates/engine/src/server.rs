@@ -10,8 +10,12 @@ use std::time::{Duration, Instant};
 
 use rustix::time::ClockId;
 
-use crate::instance::{Instance, LoadFailure, cpu_time};
-use crate::protocol::{self, EXIT_CPU_LIMIT, Limits, Loaded, Reply, Request, ScriptFailure};
+use crate::budget::cpu_time;
+use crate::instance::{Instance, LoadFailure};
+use crate::protocol::{
+    self, Cause, Dialect, EXIT_CPU_LIMIT, Limits, Loaded, Reply, Request, ScriptFailure,
+};
+use crate::repeats::{Repeat, Repeats, Subject};
 
 const STACK_BYTES: usize = 8 << 20;
 /// How many versions of a module stay loaded: the active one, the previous one, one that still updates old view rows,
@@ -115,12 +119,60 @@ impl Watchdog {
 struct Module {
     id: u64,
     name: String,
+    source: String,
     limits: Limits,
-    api: u8,
+    dialect: Dialect,
     instance: Instance,
     was_called: bool,
-    /// The module's source. Kept only in development mode, which reruns each command in a fresh instance.
-    source: Option<String>,
+    repeats: Repeats,
+}
+
+impl Module {
+    fn call(
+        &mut self,
+        watchdog: &mut Option<Watchdog>,
+        input: &str,
+        is_long: bool,
+    ) -> Result<String, ScriptFailure> {
+        let limit = (self.limits).cpu_of(is_long || input.len() >= LARGE_INPUT_BYTES);
+        Watchdog::watch(watchdog, limit, || self.instance.call(input, is_long))
+    }
+
+    /// Makes the call. If it is due, repeats it in a fresh instance, and fails if that has another result.
+    fn command(
+        &mut self,
+        watchdog: &mut Option<Watchdog>,
+        input: &str,
+        is_long: bool,
+        repeats_all: bool,
+    ) -> Result<String, ScriptFailure> {
+        let (subject, began) = (Subject::of(input), Instant::now());
+        // A repeat is a load and a few long calls.
+        let limit = 3 * self.limits.cpu_of(true);
+        let prepare = || Repeat::prepare(&mut self.instance, &subject, input);
+        let is_due = repeats_all || self.repeats.is_due(&subject);
+        let repeat = is_due.then(|| Watchdog::watch(watchdog, limit, prepare));
+        let output = self.call(watchdog, input, is_long)?;
+        let Some(repeat) = repeat.flatten() else {
+            self.repeats.count_call(began.elapsed());
+            return Ok(output);
+        };
+        let differs = Watchdog::watch(watchdog, limit, || {
+            let limits = Limits {
+                is_development: false,
+                ..self.limits
+            };
+            let fresh = Instance::load(&self.name, &self.source, limits, self.dialect, true);
+            let (fresh, _) = fresh.ok()?;
+            repeat.differs(&mut self.instance, &output, fresh)
+        });
+        self.repeats.count_repeat(&subject, began.elapsed());
+        if differs == Some(true) {
+            self.instance.needs_reload = true;
+            return Err(subject.difference(&self.name));
+        }
+        Ok(output)
+    }
 }
 
 struct Server {
@@ -137,28 +189,30 @@ impl Server {
                 name,
                 source,
                 limits,
-                api,
-            } => self.load(id, &name, &source, limits, api),
+                dialect,
+            } => self.load(id, &name, &source, limits, dialect),
             Request::Call {
                 id,
                 input,
                 is_long,
                 is_command,
-            } => self.call(id, &input, is_long, is_command),
+                repeats_all,
+            } => self.call(id, &input, is_long, is_command, repeats_all),
             Request::Batch {
                 id,
                 inputs,
                 is_folds,
-            } => Ok(self.batch(id, &inputs, is_folds)),
+                repeats_all,
+            } => Ok(self.batch(id, &inputs, is_folds, repeats_all)),
         };
         answered.unwrap_or_else(Reply::Failed)
     }
 
-    fn batch(&mut self, id: u64, inputs: &[String], is_folds: bool) -> Reply {
+    fn batch(&mut self, id: u64, inputs: &[String], is_folds: bool, repeats_all: bool) -> Reply {
         let (began, until) = (Instant::now(), cpu_time(ClockId::ThreadCPUTime) + BATCH_CPU);
         let mut replies = Vec::with_capacity(inputs.len());
         for input in inputs {
-            let reply = self.call(id, input, is_folds, !is_folds);
+            let reply = self.call(id, input, is_folds, !is_folds, repeats_all);
             // A view stops at a failed fold, and would repeat the later ones.
             let is_last = is_folds && reply.is_err();
             replies.push(reply.unwrap_or_else(Reply::Failed));
@@ -178,21 +232,17 @@ impl Server {
         name: &str,
         source: &str,
         limits: Limits,
-        api: Option<u8>,
+        dialect: Option<Dialect>,
     ) -> Result<Reply, ScriptFailure> {
-        let mut load = |limits: Limits, api| {
-            let load = || Instance::load(name, source, limits, api, false);
+        let mut load = |dialect| {
+            let load = || Instance::load(name, source, limits, dialect, false);
             Watchdog::watch(&mut self.watchdog, limits.cpu_of(true), load)
         };
-        let mut attempt = match api {
-            Some(api) => load(limits, api),
-            None => load_detecting_api(|api| load(quiet(limits), api)),
-        };
-        if api.is_none() && limits.is_development {
-            // Console output was muted while detecting the `api`, so load the module again with output enabled.
-            attempt = load(limits, attempt.map_or_else(|it| it.api, |(_, it)| it.api));
-        }
-        let (instance, loaded) = attempt?;
+        let of_first_runtime = |api| Dialect { api, runtime: 1 };
+        let (instance, loaded) = match dialect {
+            Some(dialect) => load(dialect),
+            None => load_detecting_api(|api| load(of_first_runtime(api))),
+        }?;
         self.modules.retain(|module| module.id != id);
         let mut versions = (self.modules.iter().enumerate()).filter(|(_, it)| it.name == name);
         let oldest = versions
@@ -205,11 +255,12 @@ impl Server {
         self.modules.push(Module {
             id,
             name: name.to_owned(),
+            source: source.to_owned(),
             limits,
-            api: loaded.api,
+            dialect: dialect.unwrap_or(of_first_runtime(loaded.api)),
             instance,
             was_called: false,
-            source: limits.is_development.then(|| source.to_owned()),
+            repeats: Repeats::default(),
         });
         Ok(Reply::Loaded(loaded))
     }
@@ -220,27 +271,21 @@ impl Server {
         input: &str,
         is_long: bool,
         is_command: bool,
+        repeats_all: bool,
     ) -> Result<Reply, ScriptFailure> {
         let Some(index) = self.modules.iter().rposition(|module| module.id == id) else {
             return Ok(Reply::NotLoaded);
         };
         let mut module = self.modules.remove(index);
-        let limit = module
-            .limits
-            .cpu_of(is_long || input.len() >= LARGE_INPUT_BYTES);
-        let call = || module.instance.call(input, is_long);
-        let mut output = Watchdog::watch(&mut self.watchdog, limit, call);
-        if std::mem::replace(&mut module.was_called, true) && module.instance.needs_reload {
-            // The call ran out of memory, perhaps because cached states filled the heap. Drop this instance:
-            // `NotLoaded` makes the node load a fresh one and repeat the call.
+        let output = match is_command {
+            true => module.command(&mut self.watchdog, input, is_long, repeats_all),
+            false => module.call(&mut self.watchdog, input, is_long),
+        };
+        let lacks_memory = output.as_ref().is_err_and(|it| it.cause == Cause::Heap);
+        if std::mem::replace(&mut module.was_called, true) && lacks_memory {
+            // Cached states may have filled the heap. Drop this instance: `NotLoaded` makes the node load a fresh one
+            // and repeat the call.
             return Ok(Reply::NotLoaded);
-        }
-        if let (Ok(first), Some(source), true) = (&output, &module.source, is_command) {
-            let repeat = || is_repeatable(&module, source, input, first);
-            if !Watchdog::watch(&mut self.watchdog, module.limits.cpu_of(true), repeat) {
-                module.instance.needs_reload = true;
-                output = Err(unrepeatable(&module));
-            }
         }
         let printed = module.instance.take_printed();
         if !module.instance.needs_reload {
@@ -266,43 +311,4 @@ fn load_detecting_api(mut load: impl FnMut(u8) -> Attempt) -> Attempt {
         Some(1) => first,
         _ => second,
     })
-}
-
-fn quiet(limits: Limits) -> Limits {
-    Limits {
-        is_development: false,
-        ..limits
-    }
-}
-
-/// Whether a call gives `first` again in a fresh instance that prints nothing and gets the same random values.
-///
-/// Under `api: 3` that instance loads at another time, and makes the call twice: a counter in the module gives equal
-/// results in two fresh instances.
-fn is_repeatable(module: &Module, source: &str, input: &str, first: &str) -> bool {
-    let limits = quiet(module.limits);
-    let Ok((mut fresh, _)) = Instance::load(&module.name, source, limits, module.api, true) else {
-        return false;
-    };
-    let runs = if module.api >= 3 { 2 } else { 1 };
-    // A call gets its state from the node, so its result does not show a different initial state.
-    (module.api < 3 || fresh.initial_states == module.instance.initial_states)
-        && (0..runs).all(|_| {
-            fresh.random.replay(&module.instance.random);
-            fresh.call(input, false).is_ok_and(|it| it == first)
-        })
-}
-
-fn unrepeatable(module: &Module) -> ScriptFailure {
-    let cause = if module.api >= 3 {
-        "Either it is reading a variable that a call changes; keep such values in the aggregate's state. Or the \
-         module reads the clock while it loads, as in `.default(Date.now())`, which gives 0; use `context.now` in \
-         `decide`"
-    } else {
-        "It must be reading a variable that an earlier call has changed; keep such values in the aggregate's state"
-    };
-    ScriptFailure::new(format!(
-        "{}.js: the command has a different result in a freshly loaded module. {cause}",
-        module.name
-    ))
 }

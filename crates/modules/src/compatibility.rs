@@ -29,6 +29,7 @@ pub(crate) enum ReasonCode {
     ReplayDiverged,
     PendingCommand,
     InUse,
+    ProtectionRemoved,
     Superseded,
 }
 
@@ -63,51 +64,11 @@ pub(super) fn lost_in_upcast(kind: &str, event: &str, path: &str) -> String {
     )
 }
 
-/// Warns of aggregate types whose `present` function is removed, for example by a rollback.
-pub(super) fn exposed_states(active: &Installed, next: &Installed) -> Vec<String> {
-    let warnings = active.aggregates().filter_map(|(_, old)| {
-        let (_, new) = next.aggregate(&old.name)?;
-        (old.presented.is_some() && new.presented.is_none()).then(|| {
-            format!(
-                "this version removes the `present` function of `{}`, so callers with `read:` permission will see \
-                 its whole state",
-                old.name
-            )
-        })
-    });
-    warnings.collect()
-}
-
-/// Warns of the `unique` functions that are removed, as in a rollback.
-pub(super) fn removed_unique(active: &Installed, next: &Installed) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (_, old) in active.aggregates() {
-        let kind = &old.name;
-        let Some((_, new)) = next.aggregate(kind) else {
-            continue;
-        };
-        for name in old.unique.iter().map(|it| &it.name) {
-            if new.unique.iter().all(|it| it.name != *name) {
-                warnings.push(format!(
-                    "this version removes `unique.{name}` from `{kind}`, so that uniqueness constraint is no longer \
-                     enforced"
-                ));
-            }
-        }
-    }
-    warnings
-}
-
-/// Warns of event fields that become unreadable through a rollback or `--accept-loss`.
-pub(super) fn unread_fields(
-    active: &Installed,
-    next: &Installed,
-    accepts_loss: bool,
-) -> Vec<String> {
+/// Warns of event fields that become unreadable through `--accept-loss`.
+pub(super) fn unread_fields(active: &Installed, next: &Installed) -> Vec<String> {
     let warnings = edited_events(active, next).filter_map(|(kind, old, new)| {
-        let is_accepted = accepts_loss || is_rollback(active, next, next.aggregate(kind)?.0);
         let paths = fields::removed(&old.schema, &new.schema);
-        (is_accepted && !paths.is_empty()).then(|| format!(
+        (!paths.is_empty()).then(|| format!(
             "this version cannot read the field `{}` in the event `{}` of `{kind}`; states and views will ignore the stored values",
             paths.join("`, `"),
             old.name
@@ -182,28 +143,37 @@ pub(super) fn check_events(
                 schemas: [old.schema.clone(), new.schema.clone()],
                 counts_loss,
             };
-            match (
-                schemas::difference(&old.schema, &new.schema).filter(|_| !widens),
-                is_rollback(active, next, module),
-            ) {
+            let difference = schemas::difference(&old.schema, &new.schema).filter(|_| !widens);
+            match (difference, is_rollback(active, next, module)) {
                 (Some(what), false) => {
                     let reason = changed(format!("{event}: {what}; {remedy}"));
-                    // A retired event may be replaced by this one, which is then read without having been stored.
-                    match before.events.iter().any(|it| it.is_retired) {
-                        true => reasons.push(reason),
-                        false => refuse_if_stored(Wanted::Event { name, above: 0 }, reason),
+                    if schemas::only_requires_more(&old.schema, &new.schema) {
+                        // The stored events may well fit, as when a library begins to list keys that it always required.
+                        refuse_if_stored(misfit(!accepts_loss), reason);
+                    } else if before.events.iter().any(|it| it.is_retired) {
+                        // A retired event may be replaced by this one, which is then read without having been stored.
+                        reasons.push(reason);
+                    } else {
+                        refuse_if_stored(Wanted::Event { name, above: 0 }, reason);
                     }
                 }
-                (Some(what), true) => {
-                    refuse_if_stored(misfit(false), changed(format!("{event}: {what}")))
-                }
-                (None, false) if !accepts_loss => refuse_if_stored(
-                    misfit(true),
+                (Some(what), true) => refuse_if_stored(
+                    misfit(!accepts_loss),
                     changed(format!(
-                        "{event}: the new schema would lose or misread stored values; {remedy}, or {ACCEPT_LOSS}"
+                        "{event}: {what}; if stored events only lose a field or a value, {ACCEPT_LOSS}"
                     )),
                 ),
-                (None, _) => {}
+                (None, _) if accepts_loss => {}
+                (None, is_rollback) => {
+                    let remedy = match is_rollback {
+                        true => "if that is intended,".to_owned(),
+                        false => format!("{remedy}, or"),
+                    };
+                    let detail = format!(
+                        "{event}: the new schema would lose or misread stored values; {remedy} {ACCEPT_LOSS}"
+                    );
+                    refuse_if_stored(misfit(true), changed(detail));
+                }
             }
         }
     }
@@ -273,7 +243,8 @@ pub(super) fn check_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reaso
 }
 
 /// Compares the manifests to find the views that a deployment makes outdated. A view is outdated if a handler, an
-/// upcaster or `api` has changed, or if it is built from aggregate states that the deployment recomputes.
+/// upcaster or `api` has changed, or if it is built from the states of a module whose active version is refolded. The
+/// states of a new version are compared instead, with `--refold` as without, so that both give one plan.
 pub(super) fn changed_views(active: &Installed, next: &Installed) -> BTreeSet<String> {
     let mut changed = BTreeSet::new();
     for (new_module, new) in next.views() {
@@ -290,7 +261,10 @@ pub(super) fn changed_views(active: &Installed, next: &Installed) -> BTreeSet<St
             let is_read = |event: &Variant| {
                 new.is_of_state || event.is_retired || source.events.contains(&event.name)
             };
-            let is_refolded = next.entry(module).refolded == Some(next.index.revision);
+            let entry = next.entry(module);
+            let is_refolded = entry.refolded == Some(next.index.revision)
+                && (active.index.modules.get(module))
+                    .is_some_and(|it| it.active_number() == entry.active_number());
             (new.is_of_state && is_refolded) || changed_upcasters(before, after).any(is_read)
         };
         // Views run alike under `api: 2` and `api: 3`.
@@ -419,7 +393,6 @@ fn removed_inputs(active: &Installed, next: &Installed) -> Vec<String> {
 /// Warnings about easily overlooked consequences of a deployment.
 pub(super) fn warnings(active: &Installed, next: &Installed) -> Vec<String> {
     let (mut warnings, mut removed) = (store_change_warnings(active, next), Vec::new());
-    warnings.extend(lost_values(active, next));
     warnings.extend(removed_inputs(active, next));
     let [old_calls, new_calls] = [active, next].map(|modules| {
         let calls = modules.manifests().flat_map(|(_, it)| &it.calls);
@@ -532,18 +505,4 @@ pub(super) fn narrowed(active: &Installed, next: &Installed) -> Vec<(String, Str
     narrowed
         .map(|(kind, old, _)| (kind.clone(), old.name.clone()))
         .collect()
-}
-
-/// Warns of removed enum values that stored events may hold.
-fn lost_values(active: &Installed, next: &Installed) -> Vec<String> {
-    let warnings = edited_events(active, next).filter_map(|(kind, old, new)| {
-        let what = schemas::lost_value(&old.schema, &new.schema)?;
-        Some(format!(
-            "the event `{}` of `{kind}` no longer has {what}, but stored events may still contain it. If you \
-             renamed it, give the event `version: {}` and an `upcast`",
-            old.name,
-            old.version + 1
-        ))
-    });
-    warnings.collect()
 }

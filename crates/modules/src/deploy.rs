@@ -4,6 +4,7 @@ mod checks;
 mod endpoints;
 pub(crate) mod pins;
 mod policy;
+mod protections;
 mod review;
 mod upcasters;
 mod views;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_auth::Authenticator;
 use phalanx_base::claim_source::ClaimSource;
@@ -28,7 +30,7 @@ use super::Modules;
 use super::compatibility::{self, ReasonCode};
 use super::error::{DeployError, LoadError};
 use super::index::{Index, Texts, Version, add_text, sha256};
-use super::loader::{Installed, NewVersion};
+use super::loader::{Installed, NewVersion, RUNTIME_FORMAT};
 use super::log::{self, REQUEST_TIMEOUT};
 use super::plan::DeploymentPlan;
 use super::service::{Argument, INSTALL_TIMEOUT, Request};
@@ -51,8 +53,8 @@ pub enum Candidate {
 #[derive(Debug, Clone, Copy)]
 pub struct DeployOptions {
     pub dry_run: bool,
-    /// Allows the loss of fields that stored events or pending commands have, or that other modules read. Also
-    /// allows the loss of all values of a `unique` function, and of reads on which `present` fails.
+    /// Allows the loss of fields and values that stored events or pending commands have, or that other modules read, and
+    /// of reads on which `present` fails. Also allows the removal of a protection.
     pub accept_loss: bool,
     /// Keeps a view's rows when its code changes, instead of rebuilding the view.
     pub keep_rows: bool,
@@ -228,28 +230,37 @@ impl Modules {
                 )));
             }
         };
+        // An existing version keeps its stored manifest, which names its runtime. Nodes may have built their aggregate
+        // types from it.
+        let stored = match &known {
+            Some((_, version)) => Some(self.text(before, &version.manifest).await?),
+            None => None,
+        };
+        let manifest = stored.as_deref().map(serde_json::from_str::<Manifest>);
+        let manifest = manifest.transpose().map_err(LoadError::from)?;
         let (loader, evaluated) = (self.loader.quiet(), (name.to_owned(), Arc::clone(&source)));
         let evaluate = move || {
             let (name, source) = evaluated;
-            let loaded = loader.evaluate(&name, &source);
-            loaded.map(|it| (loader.warnings(&name, &source, it.api), it))
+            match manifest {
+                Some(manifest) => loader.evaluate_stored(&name, &source, &manifest),
+                None => loader.evaluate(&name, &source),
+            }
         };
-        let (mut warnings, loaded) = blocking::run(evaluate).await.map_err(LoadError::from)?;
-        warnings.truncate(MAX_LISTED);
+        let loaded = blocking::run(evaluate).await.map_err(LoadError::from)?;
         let (number, known) = known.unzip();
         let mut new = NewVersion {
             name: name.to_owned(),
             number: number.unwrap_or(before.index.next_number(name)),
             known,
             source,
-            manifest: loaded.manifest.into(),
+            manifest: stored.unwrap_or_else(|| loaded.manifest.into()),
             principal: deployment.principal.clone(),
         };
-        match &new.known {
-            // Reuse the stored manifest of an existing version, because nodes may have built their aggregate types from
-            // it.
-            Some(version) => new.manifest = self.text(before, &version.manifest).await?,
-            None => warnings.extend(self.pin(before, &mut new).await?),
+        let mut warnings = Vec::new();
+        if new.known.is_none() {
+            self.router
+                .require_format(RUNTIME_FORMAT, "a new version of a module")?;
+            warnings = self.pin(before, &mut new).await?;
         }
         let answer = Deployed {
             name: name.to_owned(),
@@ -360,8 +371,10 @@ impl Modules {
             before,
             next: &next,
             accepts_loss: options.accept_loss,
+            is_development: self.loader.is_development,
         };
-        let review = reviewer.review(*found.survey, &mut index);
+        let unprotected = Box::pin(self.removed_protections(before, &next)).await?;
+        let review = reviewer.review(*found.survey, unprotected, &mut index);
         let reasons = [found.reasons, review.reasons].concat();
         if !reasons.is_empty() {
             // Search again for events that the new code cannot read, since one may have just been stored. Report such
@@ -383,11 +396,9 @@ impl Modules {
         let rebuilds = views.filter(|view| !is_built(&index, view)).collect();
         let of_endpoints = self.endpoint_warnings(&next).await;
         let mut warnings = [
-            compatibility::exposed_states(before, &next),
             review.exposures,
             self::views::visibility_warnings(before, &next),
             self.policy_warnings(deployment, before, &next)?,
-            compatibility::removed_unique(before, &next),
             of_endpoints,
             std::mem::take(&mut unreadable.warnings),
             review.warnings,

@@ -94,6 +94,14 @@ pub struct Modules {
     pub max_source_bytes: usize,
 }
 
+impl Modules {
+    /// The active modules of which this node repeats every command, because one has had another result in a fresh
+    /// instance.
+    pub fn impure(&self) -> Vec<String> {
+        self.loader.impure(&self.installed())
+    }
+}
+
 /// An invalid module name.
 #[derive(Debug, thiserror::Error)]
 #[error("a module's name must be 1 to 64 characters from a-z, 0-9 and _, not starting with _")]

@@ -15,7 +15,7 @@ use phalanx_actors::modules::{
 };
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_base::settings::ModuleSettings;
-use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Output, Program};
+use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Output, Program, RUNTIME};
 
 use super::compatibility;
 use super::deadline::Deadline;
@@ -28,11 +28,14 @@ const CALLS: &str = "phalanx_module_calls_total";
 /// Calls into a module that threw, exceeded a limit or returned something invalid. Labels: `module`.
 const FAILURES: &str = "phalanx_module_failures_total";
 
+/// The data format of a manifest that has a `runtime`.
+pub(super) const RUNTIME_FORMAT: u32 = 7;
+
 /// How a process runs modules.
 #[derive(Debug, Clone)]
 pub struct EngineOptions {
     pub host: Host,
-    /// For `phalanx dev`: prints console output, runs commands twice, and rebuilds states and views at each
+    /// For `phalanx dev`: prints console output, repeats every command, and rebuilds states and views at each
     /// deployment.
     pub is_development: bool,
 }
@@ -68,6 +71,12 @@ impl Installed {
 
     pub fn module(&self, name: &str) -> Option<&Module> {
         self.active.get(name).map(|it| &**it)
+    }
+
+    /// The source of a module's active version.
+    pub(super) fn source(&self, module: &str) -> Option<&Arc<str>> {
+        self.texts
+            .get(&self.index.modules.get(module)?.active()?.sha256)
     }
 
     pub(super) fn uses_earlier_snapshots(&self) -> bool {
@@ -214,28 +223,44 @@ impl Loader {
         }
     }
 
-    /// Runs a module's top-level code to get its manifest. It blocks.
+    /// Runs the top-level code of new source, to get its manifest. It blocks.
     pub(super) fn evaluate(&self, name: &str, source: &Arc<str>) -> Result<Loaded, EngineError> {
-        self.engines.load(&program(name, source))
+        let mut loaded = self.engines.load(&program(name, source, RUNTIME))?;
+        // `format` comes first, because the log reads only the start of a manifest.
+        let (_, fields) = loaded.manifest.split_once(',').unwrap_or_default();
+        loaded.manifest = format!(r#"{{"format":{RUNTIME_FORMAT},"runtime":{RUNTIME},{fields}"#);
+        Ok(loaded)
     }
 
-    /// What `api: 3` would refuse in an older module. It blocks.
-    ///
-    /// The list is only advice, so it is empty if the engine fails to make it.
-    pub(super) fn warnings(&self, name: &str, source: &Arc<str>, api: u8) -> Vec<String> {
-        let call = Call {
-            input: r#"{"op":"warnings"}"#,
-            engine: None,
-            is_long: true,
-            is_command: false,
-        };
-        let output = self
-            .engines
-            .call(&program(name, source).with_api(api), call);
-        let warnings = output
-            .ok()
-            .and_then(|it| serde_json::from_str(&it.text).ok());
-        warnings.unwrap_or_default()
+    /// Like [`Self::evaluate`], for source that was deployed under the first runtime.
+    pub(super) fn evaluate_old(
+        &self,
+        name: &str,
+        source: &Arc<str>,
+    ) -> Result<Loaded, EngineError> {
+        self.engines
+            .load(&program(name, source, 1).of_first_runtime())
+    }
+
+    /// Runs the top-level code of a stored version. It blocks.
+    pub(super) fn evaluate_stored(
+        &self,
+        name: &str,
+        source: &Arc<str>,
+        manifest: &Manifest,
+    ) -> Result<Loaded, EngineError> {
+        self.engines.load(&stored_program(name, source, manifest))
+    }
+
+    /// The active modules in which a repeated command has had another result on this node.
+    pub(super) fn impure(&self, installed: &Installed) -> Vec<String> {
+        let impure = installed.manifests().filter(|(name, manifest)| {
+            let program = installed
+                .source(name)
+                .map(|it| stored_program(name, it, manifest));
+            program.is_some_and(|it| self.engines.is_impure(&it))
+        });
+        impure.map(|(name, _)| name.to_owned()).collect()
     }
 
     /// Builds the index that activates `versions`, and returns it with their sources and manifests. `types` gives the
@@ -343,7 +368,7 @@ impl Loader {
             let manifest: Arc<Manifest> = serde_json::from_str(&manifest)?;
             let script = EngineScript {
                 engines: Arc::clone(&self.engines),
-                program: program(name, &source).with_api(manifest.api),
+                program: stored_program(name, &source, &manifest),
                 version: entry.active_number(),
                 logs: (!self.is_quiet).then(|| Arc::clone(&self.logs)),
                 calls: OnceLock::new(),
@@ -372,10 +397,14 @@ impl Loader {
     }
 }
 
-fn program(name: &str, source: &Arc<str>) -> Program {
-    let seed = xxhash_rust::xxh3::xxh3_64(name.as_bytes());
+fn program(name: &str, source: &Arc<str>, runtime: u8) -> Program {
+    let seed = xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), runtime.into());
     let id = xxhash_rust::xxh3::xxh3_64_with_seed(source.as_bytes(), seed);
     Program::new(id, name, Arc::clone(source))
+}
+
+fn stored_program(name: &str, source: &Arc<str>, manifest: &Manifest) -> Program {
+    program(name, source, manifest.runtime).stored(manifest.api, manifest.runtime)
 }
 
 #[derive(Debug)]

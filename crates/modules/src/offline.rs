@@ -1,6 +1,6 @@
 //! Loads modules for CLI commands that read a journal or backup without a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use phalanx_actors::format::modules::{self, Content};
@@ -62,12 +62,24 @@ impl OfflineModules {
         Ok(Self { loader, installed })
     }
 
-    /// Activates a module in memory, without storing it.
-    pub fn add(&mut self, name: &str, source: Arc<str>) -> Result<(), LoadError> {
-        let (before, manifest) = (
-            &self.installed,
-            self.loader.evaluate(name, &source)?.manifest,
-        );
+    /// Activates a module in memory, without storing it. `old_types` are the aggregate types whose events were exported
+    /// under the first runtime. Their modules keep that runtime, and so do those whose `api` only it runs.
+    pub fn add(
+        &mut self,
+        name: &str,
+        source: Arc<str>,
+        old_types: &BTreeSet<String>,
+    ) -> Result<(), LoadError> {
+        let before = &self.installed;
+        if before.source(name) == Some(&source) {
+            return Ok(());
+        }
+        let manifest = match self.loader.evaluate_old(name, &source) {
+            Ok(old) if is_old(&serde_json::from_str(&old.manifest)?, old_types) => old,
+            Ok(_) => self.loader.evaluate(name, &source)?,
+            Err(error) => self.loader.evaluate(name, &source).or(Err(error))?,
+        }
+        .manifest;
         let pins = pins::assumed(before, &serde_json::from_str(&manifest)?);
         let new = NewVersion {
             name: name.to_owned(),
@@ -118,4 +130,8 @@ impl OfflineModules {
             .chain((index.revision > 0).then(|| (modules::head_stream(), head)))
             .collect()
     }
+}
+
+fn is_old(manifest: &Manifest, old_types: &BTreeSet<String>) -> bool {
+    manifest.api < 3 || (manifest.aggregates.iter()).any(|it| old_types.contains(&it.name))
 }

@@ -35,7 +35,7 @@ use self::presentation::PresentCheck;
 pub(crate) use self::presentation::Reader;
 use super::Modules;
 use super::comparison::{Comparison, MAX_FORMER_FIELDS, Verdict, shown};
-use super::compatibility::{self, Reason, ReasonCode};
+use super::compatibility::{self, ReasonCode};
 use super::deadline::Deadline;
 use super::error::{LoadError, not_ready};
 use super::index::Texts;
@@ -239,11 +239,6 @@ impl Sampler<'_> {
         })
     }
 
-    fn record_loss(&mut self, module: &str, subject: String, loss: Reason) {
-        let revisions = [self.before, self.next];
-        self.survey.record_loss(revisions, module, subject, loss);
-    }
-
     /// Picks up to `count` streams of type `kind`, alternating between recently written and random ones. Each comes
     /// with its length, or with `u64::MAX` if it was picked as recently written.
     fn choose(&self, kind: &str, count: usize) -> Result<Vec<(StreamName, u64)>, JournalError> {
@@ -422,11 +417,10 @@ impl Sampler<'_> {
         aggregate: &AggregateManifest,
         records: &[Record],
     ) -> Result<(), Failure> {
-        let (kind, next) = (&aggregate.name, self.next);
-        let has_upcasters = aggregate.events.iter().any(|it| it.version > 1);
-        let Some((module, _)) = next.aggregate(kind).filter(|_| has_upcasters) else {
+        let kind = &aggregate.name;
+        if aggregate.events.iter().all(|it| it.version == 1) {
             return Ok(());
-        };
+        }
         for record in records {
             let stream = &record.stream;
             let (before, after) = (
@@ -482,11 +476,8 @@ impl Sampler<'_> {
                         continue;
                     }
                     let loss = compatibility::lost_in_upcast(kind, name, &path);
-                    self.record_loss(
-                        module,
-                        loss.clone(),
-                        ReasonCode::SchemaChanged.because(loss),
-                    );
+                    self.survey
+                        .record_loss(loss.clone(), ReasonCode::SchemaChanged.because(loss));
                     break;
                 }
             }

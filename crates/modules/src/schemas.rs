@@ -12,28 +12,45 @@ const MAX_DEPTH: usize = 12;
 
 /// Describes the first difference between the two schemas in a `required` or `type` keyword.
 pub(super) fn difference(old: &Value, new: &Value) -> Option<String> {
-    compare([old, new], [old, new], "", 0)
+    compare([old, new], [old, new], "", 0, true)
 }
 
-/// The first enum value that `new` no longer has.
-pub(super) fn lost_value(old: &Value, new: &Value) -> Option<String> {
-    lost_value_at([old, new], [vec![old], vec![new]], "", 0)
+/// Whether each [`difference`] is a field that only `new` requires.
+pub(super) fn only_requires_more(old: &Value, new: &Value) -> bool {
+    compare([old, new], [old, new], "", 0, false).is_none()
 }
 
 /// Describes the first difference at or below `path`, among the fields that both `schemas` have. A `$ref` is resolved
 /// against the corresponding entry of `roots`.
-fn compare(roots: [&Value; 2], schemas: [&Value; 2], path: &str, depth: usize) -> Option<String> {
+fn compare(
+    roots: [&Value; 2],
+    schemas: [&Value; 2],
+    path: &str,
+    depth: usize,
+    counts_required: bool,
+) -> Option<String> {
     let [old, new] = [0, 1].map(|side| alternatives(roots[side], schemas[side], depth));
-    changed_shape(&old, &new, path).or_else(|| {
+    changed_shape(&old, &new, path, counts_required).or_else(|| {
         let new = children(&new);
         children(&old).into_iter().find_map(|(name, old)| {
             let path = format!("{path}/{name}");
-            compare(roots, [old, new.get(name)?], &path, depth + 1)
+            compare(
+                roots,
+                [old, new.get(name)?],
+                &path,
+                depth + 1,
+                counts_required,
+            )
         })
     })
 }
 
-fn changed_shape(old: &[&Value], new: &[&Value], path: &str) -> Option<String> {
+fn changed_shape(
+    old: &[&Value],
+    new: &[&Value],
+    path: &str,
+    counts_required: bool,
+) -> Option<String> {
     let [old_types, new_types] = [old, new].map(|it| texts(it, "type"));
     if old_types != new_types && !path.is_empty() {
         let show = |types: BTreeSet<&str>| match types.is_empty() {
@@ -47,42 +64,15 @@ fn changed_shape(old: &[&Value], new: &[&Value], path: &str) -> Option<String> {
         ));
     }
     let [old_required, new_required] = [old, new].map(|it| texts(it, "required"));
-    let field = new_required.symmetric_difference(&old_required).next()?;
+    let mut fields = new_required.symmetric_difference(&old_required);
+    let field = fields.find(|it| counts_required || old_required.contains(*it))?;
     Some(match new_required.contains(field) {
         true => format!("`{path}/{field}` is now required"),
         false => format!("`{path}/{field}` is no longer required"),
     })
 }
 
-fn lost_value_at(
-    roots: [&Value; 2],
-    schemas: [Vec<&Value>; 2],
-    path: &str,
-    depth: usize,
-) -> Option<String> {
-    let members = [0, 1].map(|side| {
-        Vec::from_iter(
-            schemas[side]
-                .iter()
-                .flat_map(|it| alternatives(roots[side], it, depth)),
-        )
-    });
-    let [old, new] = members
-        .each_ref()
-        .map(|it| &texts(it, "enum") | &texts(it, "const"));
-    // If the new schema has no `enum` or `const`, it allows every string, so no value is lost.
-    if let Some(value) = old.difference(&new).next().filter(|_| !new.is_empty()) {
-        return Some(format!("the value `{value}` of `{path}`"));
-    }
-    children(&members[0]).into_keys().find_map(|name| {
-        let inner = members
-            .each_ref()
-            .map(|all| Vec::from_iter(all.iter().filter_map(|it| children(&[it]).remove(name))));
-        lost_value_at(roots, inner, &format!("{path}/{name}"), depth + 2)
-    })
-}
-
-/// Whether `new` keeps every field of `old`, and adds only optional fields or union members.
+/// Whether `new` keeps every field and listed value of `old`, and adds only optional fields, values or union members.
 pub(super) fn widens(old: &Value, new: &Value) -> bool {
     old == new || widens_at([old, new], [old, new], 0)
 }
@@ -93,7 +83,8 @@ fn widens_at(roots: [&Value; 2], schemas: [&Value; 2], depth: usize) -> bool {
         let inner: BTreeMap<_, _> = inner_schemas(new).collect();
         texts(&[old], "type").is_subset(&texts(&[new], "type"))
             && texts(&[old], "required") == texts(&[new], "required")
-            && new.get("const").is_none_or(|it| *it == old["const"])
+            && keeps_values(old, new)
+            && keeps_values(&old["propertyNames"], &new["propertyNames"])
             && inner_schemas(old).all(|(at, old)| {
                 inner
                     .get(&at)
@@ -109,7 +100,7 @@ fn widens_at(roots: [&Value; 2], schemas: [&Value; 2], depth: usize) -> bool {
             .count()
     };
     let is_wrapper = |it: &Value| {
-        ["type", "properties", "required", "const"]
+        ["type", "properties", "required", "const", "enum"]
             .iter()
             .all(|key| it.get(key).is_none())
     };
@@ -118,6 +109,17 @@ fn widens_at(roots: [&Value; 2], schemas: [&Value; 2], depth: usize) -> bool {
         && old
             .iter()
             .all(|old| is_wrapper(old) || new.iter().any(|new| keeps(old, new)))
+}
+
+/// The values of a schema's `enum` or `const`.
+fn listed(schema: &Value) -> Option<&[Value]> {
+    let values = schema["enum"].as_array().map(Vec::as_slice);
+    values.or_else(|| schema.get("const").map(std::slice::from_ref))
+}
+
+fn keeps_values(old: &Value, new: &Value) -> bool {
+    listed(new)
+        .is_none_or(|new| listed(old).is_some_and(|old| old.iter().all(|it| new.contains(it))))
 }
 
 /// The subschemas, keyed by keyword and by property name or index.
@@ -146,10 +148,65 @@ fn is_non_empty(schema: &Value) -> bool {
 
 /// The first field of `data` that `old` describes and `new` does not.
 pub(super) fn lost_field(old: &Value, new: &Value, data: &Value) -> Option<String> {
-    lost_field_at([old, new], [vec![old], vec![new]], data)
+    let is_lost = |[_, new]: &[Vec<&Value>; 2], _: &Value| new.is_empty().then_some(());
+    find_in([old, new], &[vec![old], vec![new]], data, &is_lost).map(|(path, ())| path)
 }
 
-fn lost_field_at(roots: [&Value; 2], schemas: [Vec<&Value>; 2], data: &Value) -> Option<String> {
+/// The path of the first value or key in `data` that `old` lists and `new` no longer allows, with that value.
+pub(super) fn lost_value<'a>(
+    old: &'a Value,
+    new: &'a Value,
+    data: &Value,
+) -> Option<(String, Value)> {
+    let roots = [old, new];
+    let members = |schemas: &[Vec<&'a Value>; 2]| {
+        [0, 1].map(|side| {
+            Vec::from_iter(
+                schemas[side]
+                    .iter()
+                    .flat_map(|it| alternatives(roots[side], it, 0)),
+            )
+        })
+    };
+    let is_lost = |[old, new]: &[Vec<&Value>; 2], value: &Value| {
+        let allows = |schema: &&Value| match listed(schema) {
+            Some(values) => values.contains(value),
+            None => texts(&[schema], "type")
+                .iter()
+                .any(|it| has_type(value, it)),
+        };
+        old.iter()
+            .filter_map(|it| listed(it))
+            .any(|it| it.contains(value))
+            && new.iter().any(|it| listed(it).is_some())
+            && !new.iter().any(allows)
+    };
+    find_in(roots, &[vec![old], vec![new]], data, &|schemas, value| {
+        let own = members(schemas);
+        let Value::Object(entries) = value else {
+            return is_lost(&own, value).then(|| value.clone());
+        };
+        let names =
+            own.map(|all| Vec::from_iter(all.iter().filter_map(|it| it.get("propertyNames"))));
+        let names = members(&names);
+        entries
+            .keys()
+            .map(|it| Value::from(&**it))
+            .find(|it| is_lost(&names, it))
+    })
+}
+
+/// Searches `data` and its parts that the old schema describes. `test` gets each with its old and new schemas. Returns
+/// the first result with its path.
+fn find_in<'a, T>(
+    roots: [&'a Value; 2],
+    schemas: &[Vec<&'a Value>; 2],
+    data: &Value,
+    test: &impl Fn(&[Vec<&'a Value>; 2], &Value) -> Option<T>,
+) -> Option<(String, T)> {
+    if let Some(found) = test(schemas, data) {
+        return Some((String::new(), found));
+    }
     let (own, parts): (_, Vec<(String, &Value)>) = match data {
         Value::Object(fields) => (
             "properties",
@@ -175,19 +232,18 @@ fn lost_field_at(roots: [&Value; 2], schemas: [Vec<&Value>; 2], data: &Value) ->
         let is_named = |(keyword, at): &(&str, String)| *keyword == own && *at == name;
         let is_any =
             |(keyword, _): &(&str, String)| !["properties", "prefixItems"].contains(keyword);
-        let [old, new] = inner.each_ref().map(|all| {
+        let schemas = inner.each_ref().map(|all| {
             Vec::from_iter(
                 all.iter()
                     .filter(|(at, _)| is_named(at) || is_any(at))
                     .map(|(_, it)| *it),
             )
         });
-        let rest = match (old.is_empty(), new.is_empty()) {
-            (true, _) => return None,
-            (false, true) => String::new(),
-            (false, false) => lost_field_at(roots, [old, new], value)?,
-        };
-        Some(format!("/{name}{rest}"))
+        if schemas[0].is_empty() {
+            return None;
+        }
+        let (rest, found) = find_in(roots, &schemas, value, test)?;
+        Some((format!("/{name}{rest}"), found))
     })
 }
 

@@ -50,7 +50,7 @@ pub(super) enum Wanted {
     Misfit {
         name: String,
         schemas: [Value; 2],
-        /// Whether to also match events with a field that is in the first schema but not in the second.
+        /// Whether to also match events with a field or a listed value that is in the first schema but not in the second.
         counts_loss: bool,
     },
 }
@@ -70,6 +70,9 @@ impl Query {
                 let data = serde_json::from_str(data).ok()?;
                 if *counts_loss && let Some(path) = schemas::lost_field(old, new, &data) {
                     return Some(format!(", with the field `{path}`"));
+                }
+                if *counts_loss && let Some((path, value)) = schemas::lost_value(old, new, &data) {
+                    return Some(format!(", with the value {value} of `{path}`"));
                 }
                 let misfit = schemas::misfit(new, &data)?;
                 schemas::misfit(old, &data)

@@ -1,5 +1,6 @@
 //! Loads the aggregate types, compiled in or from modules, for `verify`, `export` and `import`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -40,15 +41,17 @@ pub(in crate::cli) fn load(
     files: &[PathBuf],
 ) -> Result<(OfflineTypes, OfflineModules), ExitCode> {
     let files: Vec<_> = files.iter().map(|file| named(file)).collect();
-    load_named(node, limits, stored, &files)
+    load_named(node, limits, stored, &files, &BTreeSet::new())
 }
 
-/// Like [`load`], but each file comes with its module's name, unless that is the default.
+/// Like [`load`], but each file comes with its module's name, unless that is the default. `old_types` are as for
+/// [`OfflineModules::add`].
 pub(in crate::cli) fn load_named(
     node: NodeBuilder,
     limits: &ModuleSettings,
     stored: Option<Stored>,
     files: &[(Option<&str>, &Path)],
+    old_types: &BTreeSet<String>,
 ) -> Result<(OfflineTypes, OfflineModules), ExitCode> {
     let unusable = |error: LoadError| {
         output::unusable(&printable_lines(&error.to_string()).replace('\n', "\n  "))
@@ -59,7 +62,7 @@ pub(in crate::cli) fn load_named(
         let source = source_of(file, name).map_err(|error| output::unusable(&error))?;
         check_name(&source.name).map_err(|error| output::unusable(&error))?;
         modules
-            .add(&source.name, source.text.into())
+            .add(&source.name, source.text.into(), old_types)
             .map_err(unusable)?;
     }
     let names = modules.manifests().flat_map(|it| &it.aggregates);
@@ -71,7 +74,7 @@ pub(in crate::cli) fn load_named(
 }
 
 /// Splits `NAME=FILE`, unless the argument itself is an existing path.
-fn named(argument: &Path) -> (Option<&str>, &Path) {
+pub(super) fn named(argument: &Path) -> (Option<&str>, &Path) {
     match argument.to_str().and_then(|text| text.split_once('=')) {
         Some((name, file)) if !argument.exists() => (Some(name), Path::new(file)),
         _ => (None, argument),

@@ -1,15 +1,19 @@
 //! `phalanx import`: fills a node's empty data directory from CloudEvents.
 
-use std::fmt::Write as _;
+use std::collections::BTreeSet;
+use std::fmt::{Display, Write as _};
 use std::fs::File;
+use std::io::{self, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
 use phalanx_actors::layout::Layout;
 use phalanx_backup::{Imported, Progress};
+use phalanx_base::settings::Settings;
+use tokio::runtime::Builder;
 
-use super::offline;
+use super::{code, offline};
 use crate::cli::output;
 use crate::node::NodeBuilder;
 
@@ -42,18 +46,22 @@ impl Arguments {
 
     fn import(self, node: NodeBuilder) -> Result<ExitCode, ExitCode> {
         let mut settings = offline::load_settings(self.config.as_deref())?;
-        let (types, modules) = super::code::load(node, &settings.modules, None, &self.modules)?;
         let layout =
             Layout::with_boundaries(settings.cluster.shards, settings.cluster.boundaries.clone());
         if let Some(data_dir) = self.data_dir {
             settings.node.data_dir = data_dir;
         }
-        let file = open(&self.file).map_err(|error| {
-            output::unusable(&format_args!(
-                "failed to read {}: {error}",
-                self.file.display()
-            ))
-        })?;
+        let unreadable = |error: &dyn Display| {
+            let name = self.file.display();
+            output::unusable(&format_args!("failed to read {name}: {error}"))
+        };
+        let mut file = open(&self.file).map_err(|error| unreadable(&error))?;
+        let mut old_types = BTreeSet::new();
+        if !self.modules.is_empty() {
+            (file, old_types) = look_ahead(file, &settings).map_err(|error| unreadable(&error))?;
+        }
+        let files = Vec::from_iter(self.modules.iter().map(|it| code::named(it)));
+        let (types, modules) = code::load_named(node, &settings.modules, None, &files, &old_types)?;
         // The length is 0 for a pipe, so progress is then shown without a percentage.
         let length = file.metadata().map_or(0, |metadata| metadata.len());
         let input = tokio::fs::File::from_std(file);
@@ -91,9 +99,26 @@ impl Arguments {
     }
 }
 
-fn open(file: &Path) -> std::io::Result<File> {
+/// Reads the input for the types that were exported under the first runtime, and returns it unread. A pipe is copied to
+/// a temporary file.
+fn look_ahead(mut file: File, settings: &Settings) -> io::Result<(File, BTreeSet<String>)> {
+    if !file.metadata()?.is_file() {
+        let mut copy = tempfile::tempfile()?;
+        io::copy(&mut file, &mut copy)?;
+        copy.rewind()?;
+        file = copy;
+    }
+    let start = file.stream_position()?;
+    let input = tokio::fs::File::from_std(file.try_clone()?);
+    let scan = phalanx_backup::types_of_first_runtime(input, settings);
+    let types = Builder::new_current_thread().build()?.block_on(scan)?;
+    file.seek(SeekFrom::Start(start))?;
+    Ok((file, types))
+}
+
+fn open(file: &Path) -> io::Result<File> {
     if file == Path::new("-") {
-        let input = std::io::stdin();
+        let input = io::stdin();
         return Ok(std::os::fd::AsFd::as_fd(&input)
             .try_clone_to_owned()?
             .into());

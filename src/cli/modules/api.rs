@@ -36,8 +36,8 @@ pub(super) struct DeployFlags {
     /// Only check the module, and show what it would change
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Accept the loss of a field that stored events or pending commands have, or that another module reads; or of all
-    /// values of a `unique` function, or of reads on which `present` fails
+    /// Accept the loss of a stored field or value, of a field that another module reads, or of a protection such as
+    /// `present`, `unique`, `internal` or an inbox's `id`
     #[arg(long)]
     accept_loss: bool,
     /// Do not rebuild views whose code has changed

@@ -148,7 +148,7 @@ pub(super) fn build(file: &Path) -> Result<Bundle, BundleError> {
 /// Runs a bundle's top level to read its `api`. Script errors are left for the node to report.
 fn api_of(text: &str) -> Result<u8, BundleError> {
     let engines = Engines::new(crate::cli::this_program_as_engine(), 1, PROBE_LIMITS);
-    match engines.load(&Program::new(0, "module", text.into())) {
+    match engines.load(&Program::new(0, "module", text.into()).of_first_runtime()) {
         Ok(loaded) => Ok(loaded.api),
         Err(EngineError::Script(failure)) => Ok(failure.api.unwrap_or(1)),
         Err(error) => Err(BundleError::Engine(error)),

@@ -35,6 +35,8 @@ pub(super) struct CloudEvent<'a> {
     part: Option<&'a RawValue>,
     #[serde(borrow)]
     position: Option<&'a RawValue>,
+    #[serde(borrow)]
+    moduleruntime: Option<&'a RawValue>,
     pub(super) occurredat: Option<String>,
     pub(super) command: Option<String>,
     pub(super) causationid: Option<String>,
@@ -69,6 +71,15 @@ impl<'a> CloudEvent<'a> {
         self.source.starts_with("/v1/aggregates/")
             && self.version().is_some()
             && text(self.position).is_some_and(|text| text.parse::<Position>().is_ok())
+    }
+
+    /// The aggregate type of an exported event that names no runtime. Its code is in Rust, or of the first runtime.
+    pub(super) fn type_without_runtime(&self) -> Option<&str> {
+        let (kind, _) = self
+            .source
+            .strip_prefix("/v1/aggregates/")?
+            .split_once('/')?;
+        (self.moduleruntime.is_none() && self.is_exported()).then_some(kind)
     }
 
     /// The event version in `dataschema`, if that attribute has the form that Phalanx exports.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::instance::Instance;
+use crate::protocol::Dialect;
 use crate::{Limits, Loaded, ScriptFailure};
 
 /// `show` prints everything observable about a value: order, attributes, identity and write errors.
@@ -56,7 +57,7 @@ fn load(api: u8, more: &str) -> (Instance, Loaded) {
         is_development: false,
     };
     let source = MODULE.replace("API", &api.to_string()) + more;
-    let loaded = Instance::load("m", &source, limits, api, false);
+    let loaded = Instance::load("m", &source, limits, Dialect { api, runtime: 1 }, false);
     loaded.map_err(ScriptFailure::from).expect("it loads")
 }
 

@@ -134,8 +134,14 @@ impl<'a> Exporter<'a> {
             stream: stream.clone(),
             reason,
         })?;
+        let runtime = self.types.runtime_of(kind).filter(|it| *it > 1);
         for (part, event) in parts(&events) {
             put_event(out, self.url, stream, event, part);
+            if let Some(runtime) = runtime {
+                // Reopen the object. An import gives the type's module this runtime again.
+                out.truncate(out.len() - 1);
+                out.put_slice(format!(",\"moduleruntime\":\"{runtime}\"}}").as_bytes());
+            }
             out.put_u8(b'\n');
         }
         Ok(())

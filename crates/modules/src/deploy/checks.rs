@@ -136,14 +136,12 @@ impl Modules {
         let is_rollback = |module: &str| compatibility::is_rollback(before, next, module);
         let (mut reasons, mut if_stored) =
             compatibility::check_events(before, next, options.accept_loss);
-        let mut warnings = compatibility::unread_fields(before, next, options.accept_loss);
-        warnings.extend(lost_decoders(before, next));
+        let mut warnings = match options.accept_loss {
+            true => compatibility::unread_fields(before, next),
+            false => Vec::new(),
+        };
         for (query, loss) in Box::pin(self.lost_by_upcasters(before, next)).await? {
-            if options.accept_loss
-                || next
-                    .aggregate(&query.kind)
-                    .is_some_and(|(module, _)| is_rollback(module))
-            {
+            if options.accept_loss {
                 warnings.push(loss);
             } else {
                 if_stored.push((
@@ -304,23 +302,4 @@ async fn subscribers(
         ReasonCode::InUse.because(detail)
     });
     Ok(reasons.collect())
-}
-
-/// Warns of each inbox that loses its `decode`, as it may in a rollback. No source would report the ignored tombstones.
-fn lost_decoders(before: &Installed, next: &Installed) -> Vec<String> {
-    let inboxes = |installed: &Installed, has_decode: bool| -> Vec<String> {
-        let all = installed.manifests().flat_map(|(_, it)| &it.inboxes);
-        let matching = all.filter(|it| it.has_decode == has_decode);
-        matching.map(|it| it.name.clone()).collect()
-    };
-    let decoding = inboxes(before, true);
-    let lost = inboxes(next, false).into_iter();
-    lost.filter(|name| decoding.contains(name))
-        .map(|name| {
-            format!(
-                "the inbox `{name}` loses its `decode`, so its sources will ignore tombstones and park records \
-                 that are not JSON"
-            )
-        })
-        .collect()
 }

@@ -19,6 +19,8 @@ pub(super) struct Reviewer<'a> {
     pub(super) before: &'a Installed,
     pub(super) next: &'a Installed,
     pub(super) accepts_loss: bool,
+    /// `phalanx dev` deploys each edit, and has no data to protect.
+    pub(super) is_development: bool,
 }
 
 #[derive(Debug, Default)]
@@ -26,22 +28,38 @@ pub(super) struct Review {
     pub(super) plan: DeploymentPlan,
     pub(super) reasons: Vec<Reason>,
     pub(super) warnings: Vec<String>,
-    /// Warnings of fields that callers newly see. They are kept apart, so that a shortened list of warnings has them.
+    /// Warnings of fields that callers newly see, and of removed protections. They are kept apart, so that a shortened
+    /// list of warnings has them.
     pub(super) exposures: Vec<String>,
 }
 
 impl Reviewer<'_> {
     /// Turns `survey`, the result of checking the new code against each shard's data, into the deployment's plan,
-    /// warnings and reasons for refusal.
+    /// warnings and reasons for refusal. `unprotected` describes the protections that the definitions lose.
     ///
     /// `index` is the proposed module index, including view rebuilds. If a module only adds state fields, this marks it
     /// in `index` so that its states are recomputed from their events.
-    pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
-        survey.judge_vanished_values(self.before, self.next);
+    pub(super) fn review(
+        &self,
+        mut survey: Survey,
+        mut unprotected: Vec<String>,
+        index: &mut Index,
+    ) -> Review {
+        survey.judge_vanished_values(self.next);
         let mut review = Review {
             exposures: survey.exposures.warnings(),
             ..Review::default()
         };
+        unprotected.extend(survey.revealed.descriptions());
+        for detail in unprotected {
+            match self.accepts_loss || self.is_development {
+                true => review.exposures.push(detail),
+                false => review.reasons.push(
+                    ReasonCode::ProtectionRemoved
+                        .because(format!("{detail}; if that is intended, {ACCEPT_LOSS}")),
+                ),
+            }
+        }
         review.reasons.extend(survey.refusals.into_values());
         review
             .warnings

@@ -55,8 +55,7 @@ fn problem(manifest: &Manifest, view: &ViewManifest, revision: &Revision) -> Opt
     ))
 }
 
-/// Warns of the columns that callers newly see because they are no longer hidden, and of those that they still see
-/// although this version hides or drops them.
+/// Warns of the columns that callers still see although this version hides or drops them.
 pub(super) fn visibility_warnings(active: &Installed, next: &Installed) -> Vec<String> {
     let mut warnings = Vec::new();
     for old in active.manifests().flat_map(|(_, it)| &it.views) {
@@ -68,15 +67,11 @@ pub(super) fn visibility_warnings(active: &Installed, next: &Installed) -> Vec<S
         for column in &old.columns {
             let is_shown = (new.columns.iter()).any(|it| it.name == column.name && !it.is_hidden);
             let column_name = &column.name;
-            match (column.is_hidden, is_shown) {
-                (true, true) => warnings.push(format!(
-                    "callers of the view `{name}` would newly see its hidden column `{column_name}`"
-                )),
-                (false, false) if !old.is_on_demand => warnings.push(format!(
+            if !column.is_hidden && !is_shown && !old.is_on_demand {
+                warnings.push(format!(
                     "callers of the view `{name}` still see its column `{column_name}` until the rebuild ends; \
                      `phalanx projections list` shows when"
-                )),
-                _ => {}
+                ));
             }
         }
     }

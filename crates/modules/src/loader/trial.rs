@@ -31,12 +31,12 @@ impl Modules {
             return;
         }
         blocking::run(move || {
-            let failure = |name: &String| {
-                let source = installed.any_text(&installed.entry(name).active()?.sha256)?;
-                let error = this.loader.evaluate(name, source).err()?;
+            let failure = |(name, manifest)| {
+                let source = installed.source(name)?;
+                let error = this.loader.evaluate_stored(name, source, manifest).err()?;
                 Some(format!("the module `{name}` does not load: {error}"))
             };
-            let failures = installed.active.keys().filter_map(failure).collect();
+            let failures = installed.manifests().filter_map(failure).collect();
             *this.trial.lock() = Some(Trial {
                 revision,
                 ended: Instant::now(),

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::presentation::Exposures;
 use super::unique::{SampledValues, VanishedValues};
-use crate::compatibility::{self, Reason, ReasonCode};
-use crate::loader::Installed;
+use crate::compatibility::{Reason, ReasonCode};
 use crate::plan::{PendingCommands, StateChanges};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -38,7 +37,11 @@ pub(crate) struct Survey {
     pub(crate) pending: Vec<PendingCommands>,
     pub(crate) unique: SampledValues,
     pub(crate) vanished: VanishedValues,
+    /// The fields that readers newly see, and that the active version's states lack.
     pub(crate) exposures: Exposures,
+    /// The fields that readers newly see, and that the active version hides.
+    #[serde(skip_serializing_if = "Exposures::is_empty")]
+    pub(crate) revealed: Exposures,
     /// Reasons to refuse the deployment, keyed by what they are about, so that each is reported once.
     pub(crate) refusals: BTreeMap<String, Reason>,
     /// Like `refusals`, but `--accept-loss` makes them warnings.
@@ -72,25 +75,15 @@ impl Survey {
         self.unique.add(other.unique);
         self.vanished.add(other.vanished);
         self.exposures.add(other.exposures);
+        self.revealed.add(other.revealed);
         self.undeclared.extend(other.undeclared);
         self.refusals.extend(other.refusals);
         self.losses.extend(other.losses);
         self.warnings.extend(other.warnings);
     }
 
-    /// Records a loss that `module` causes. In a rollback, this is only a warning.
-    pub(super) fn record_loss(
-        &mut self,
-        [active, next]: [&Installed; 2],
-        module: &str,
-        subject: String,
-        loss: Reason,
-    ) {
-        if compatibility::is_rollback(active, next, module) {
-            self.warnings.entry(subject).or_insert(loss.detail);
-        } else {
-            self.losses.entry(subject).or_insert(loss);
-        }
+    pub(super) fn record_loss(&mut self, subject: String, loss: Reason) {
+        self.losses.entry(subject).or_insert(loss);
     }
 }
 

@@ -169,15 +169,12 @@ impl Sampler<'_> {
             }
             let lost = both
                 .filter(|(_, (_, new))| !fields::is_open(&new.schema))
-                .and_then(|((_, old), (module, new))| {
+                .and_then(|((_, old), (_, new))| {
                     // A reply command gets the effect's outcome in one of its fields when it is sent. Fill
                     // in that field now, so that it is checked too.
                     let sent = reply.map_or_else(|| body.clone(), |it| it.filled("").body);
                     let sent: Value = serde_json::from_str(&sent).ok()?;
-                    Some((
-                        module,
-                        schemas::lost_field(&old.schema, &new.schema, &sent)?,
-                    ))
+                    schemas::lost_field(&old.schema, &new.schema, &sent)
                 });
             let counted = PendingCommands {
                 aggregate_type: (![CALL_TYPE, TRANSACTION_TYPE].contains(&kind))
@@ -187,7 +184,7 @@ impl Sampler<'_> {
                 losing: u64::from(lost.is_some()),
             };
             counted.add_to(&mut self.survey.pending);
-            if let Some((module, path)) = lost
+            if let Some(path) = lost
                 && !self.survey.refusals.contains_key(&subject)
             {
                 let detail = format!(
@@ -195,7 +192,8 @@ impl Sampler<'_> {
                      until nothing pending uses it",
                     pending()
                 );
-                self.record_loss(module, subject, ReasonCode::PendingCommand.because(detail));
+                self.survey
+                    .record_loss(subject, ReasonCode::PendingCommand.because(detail));
             }
         }
         Ok(())

@@ -21,6 +21,7 @@ use crate::compatibility::ReasonCode;
 use crate::deadline::Deadline;
 use crate::error::not_ready;
 use crate::loader::Installed;
+use crate::schemas::fields;
 
 /// `present` may use `1 / TIME_SHARE` of the time budget for its aggregate type. The rest is for the replay.
 const TIME_SHARE: u32 = 2;
@@ -74,6 +75,9 @@ type Examples = BTreeMap<String, String>;
 
 impl Exposures {
     fn record(&mut self, kind: &str, reader: String, fields: Examples) {
+        if fields.is_empty() {
+            return;
+        }
         let readers = self.0.entry(kind.to_owned()).or_default();
         let known = readers.entry(reader).or_default();
         known.extend(fields);
@@ -90,8 +94,17 @@ impl Exposures {
         }
     }
 
-    /// One warning for each group of readers that newly see the same fields of a type.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn warnings(&self) -> Vec<String> {
+        let warning = |it| format!("{it}; if that is not intended, leave it out in `present`");
+        self.descriptions().into_iter().map(warning).collect()
+    }
+
+    /// One sentence for each group of readers that newly see the same fields of a type.
+    pub(crate) fn descriptions(&self) -> Vec<String> {
         let mut groups = BTreeMap::new();
         for (kind, readers) in &self.0 {
             for (reader, fields) in readers {
@@ -103,21 +116,18 @@ impl Exposures {
                 names.push(reader.as_str());
             }
         }
-        let warnings = groups.into_iter().map(|((kind, paths), (id, readers))| {
+        let sentences = groups.into_iter().map(|((kind, paths), (id, readers))| {
             format!(
-                "{} would newly see `{paths}` of `{kind}`, such as in {kind}/{id}; if that is not intended, leave it \
-                 out in `present`",
+                "{} would newly see `{paths}` of `{kind}`, such as in {kind}/{id}",
                 readers.join(" and ")
             )
         });
-        warnings.collect()
+        sentences.collect()
     }
 }
 
 /// The trial of one aggregate type's `present` function.
 pub(super) struct PresentCheck<'a> {
-    /// The module that has the type in the new revision.
-    module: &'a str,
     /// The active and the new version.
     presenters: [TrialPresenter; 2],
     readers: &'a [Reader],
@@ -146,7 +156,6 @@ impl<'a> PresentCheck<'a> {
     ) -> Option<Self> {
         let (old, new) = (active.aggregate(kind)?.0, next.aggregate(kind)?.0);
         Some(Self {
-            module: new,
             presenters: [
                 TrialPresenter::new(active.module(old)?, kind)?,
                 TrialPresenter::new(next.module(new)?, kind)?,
@@ -211,9 +220,10 @@ impl Sampler<'_> {
                     .insert(format!("{kind} present time"), warning);
                 break;
             };
-            let fields = outcome.fields.into_iter().map(|path| (path, id.to_owned()));
-            let exposures = &mut self.survey.exposures;
-            exposures.record(kind, reader.name(), fields.collect());
+            let examples = outcome.fields.into_iter().map(|path| (path, id.to_owned()));
+            let (hidden, added) = examples.partition(|(path, _)| fields::is_set(&states[0], path));
+            self.survey.revealed.record(kind, reader.name(), hidden);
+            self.survey.exposures.record(kind, reader.name(), added);
             let Some(error) = outcome.failure else {
                 continue;
             };
@@ -230,7 +240,7 @@ impl Sampler<'_> {
                 let loss = ReasonCode::ReplayDiverged.because(format!(
                     "`present` fails on the state of {stream} for {reader}, whose reads would get 500: {error}; correct the function"
                 ));
-                self.record_loss(check.module, format!("{kind} present"), loss);
+                self.survey.record_loss(format!("{kind} present"), loss);
             }
         }
         check.has_begun = true;

@@ -149,11 +149,11 @@ impl VanishedValues {
 impl Survey {
     /// Turns the counts of all shards into a loss for each function whose values all vanish, and a warning for each
     /// whose values partly do.
-    pub(crate) fn judge_vanished_values(&mut self, active: &Installed, next: &Installed) {
+    pub(crate) fn judge_vanished_values(&mut self, next: &Installed) {
         for (kind, functions) in std::mem::take(&mut self.vanished).0 {
-            let Some((module, _)) = next.aggregate(&kind) else {
+            if next.aggregate(&kind).is_none() {
                 continue;
-            };
+            }
             for (function, vanished) in functions {
                 let (before, count) = (vanished.before, vanished.count);
                 let Some(id) = vanished.example else { continue };
@@ -164,7 +164,7 @@ impl Survey {
                 );
                 if count == before {
                     let loss = ReasonCode::ReplayDiverged.because(detail);
-                    self.record_loss([active, next], module, subject, loss);
+                    self.record_loss(subject, loss);
                 } else {
                     self.warnings.insert(subject, detail);
                 }

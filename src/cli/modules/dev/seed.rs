@@ -1,5 +1,6 @@
 //! `phalanx dev --seed`: imports events into the data directory before the node starts.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -45,7 +46,7 @@ impl Seed {
         reader.types.clone_from(&node.types);
         reader.engines.host.clone_from(&node.engines.host);
         let files = [(module.name.as_deref(), module.file.as_path())];
-        let (types, modules) = code::load_named(reader, limits, None, &files)?;
+        let (types, modules) = code::load_named(reader, limits, None, &files, &BTreeSet::new())?;
         Ok(Some(Self {
             path: path.to_owned(),
             file,

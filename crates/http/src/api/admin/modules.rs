@@ -45,8 +45,9 @@ const OPTIONS: [(&str, &str); 4] = [
     ),
     (
         "accept_loss",
-        "Allows removing a field that is present in stored events or pending commands, or that another module reads. \
-         Also allows a version whose `present` fails on stored states, or whose `unique` function loses all values.",
+        "Allows removing a field or a value that is present in stored events or pending commands, or a field that another \
+         module reads. Also allows a version that removes a protection, whose `present` fails on stored states, or whose \
+         `unique` function loses all values.",
     ),
     (
         "keep_rows",

@@ -224,6 +224,11 @@ pub(super) const ENDPOINT_MISSING: Kind = Kind(
     "endpoint-missing",
     "Add the missing `[endpoints.NAME]` section to the member's settings, and restart the member.",
 );
+pub(super) const MODULE_IMPURE: Kind = Kind(
+    "module-impure",
+    "`phalanx modules logs NAME` names the command. Deploy a version that keeps nothing in its variables between calls, \
+     and does not read the clock while it loads. Then check the events that this version has stored.",
+);
 pub(super) const EFFECTS_PAUSED: Kind = Kind("effects-paused", "Run `phalanx effects resume`.");
 pub(super) const EFFECTS_PARKED: Kind = Kind(
     "effects-parked",

@@ -122,6 +122,13 @@ async fn examine(app: &App) -> Option<MemberReport> {
     }
     findings.extend(of_leader_zones(app, &doctor.settings.cluster.leader_zones));
     findings.extend(of_calls(app, doctor));
+    for name in app.modules.iter().flat_map(|it| it.impure()) {
+        let detail = format!(
+            "a command of the module `{name}` had another result in a fresh instance, so all its commands are now \
+             repeated, which is slow"
+        );
+        findings.push(finding::MODULE_IMPURE.found(detail).about(&name));
+    }
     findings.extend(of_backup(app).await);
     findings.extend(of_views(app).await);
     findings.extend(of_view_definitions(app));

@@ -146,28 +146,39 @@ function planText({ states, views, modules, pending }) {
   ];
 }
 
-/** @param {string} target @param {number} version @returns {Promise<{tried: Deployed, refolds: boolean}>} */
+/**
+ * Finds the fewest consents with which a version passes its checks.
+ * @param {string} target
+ * @param {number} version
+ * @returns {Promise<{tried: Deployed, refolds: boolean, loses: boolean}>}
+ */
 async function dryRun(target, version) {
-  try {
-    return { tried: await post(`${target}?dry_run=true`, { version }), refolds: false };
-  } catch (error) {
-    if (!(error instanceof ApiError && error.problem.code === "module-incompatible")) throw error;
-    // Retry with `refold`, which accepts changed states; other incompatibilities still throw.
-    return { tried: await post(`${target}?refold=true&dry_run=true`, { version }), refolds: true };
+  let refusal;
+  for (const loses of [false, true]) {
+    for (const refolds of [false, true]) {
+      try {
+        return { tried: await post(`${target}?dry_run=true&refold=${refolds}&accept_loss=${loses}`, { version }), refolds, loses };
+      } catch (error) {
+        if (!(error instanceof ApiError && error.problem.code === "module-incompatible")) throw error;
+        refusal = error;
+      }
+    }
   }
+  throw refusal;
 }
 
 /** @param {string} name @param {number} version */
 function activation(name, version) {
   const target = path`/v1/modules/${name}/activate`;
   return action(`Activate version ${version}`, async () => {
-    const { tried: { plan, warnings }, refolds } = await dryRun(target, version);
+    const { tried: { plan, warnings }, refolds, loses } = await dryRun(target, version);
     const effect = refolds
       ? `Version ${version} will recompute the aggregates' current states from their stored events (a refold).`
       : "This version passed the deployment checks. Once active, it will handle every command.";
     const text = h("span", { class: "reason" }, [effect, ...(plan ? planText(plan) : []), ...warnings.map((one) => `Warning: ${one}.`)].join("\n\n"));
-    if (!(await confirm({ title: `Activate version ${version} of ${name}?`, text, verb: refolds ? "Refold" : "Activate" }))) return "Nothing was activated.";
-    await post(refolds ? `${target}?refold=true` : target, { version });
+    const verb = refolds ? "Refold" : "Activate";
+    if (!(await confirm({ title: `Activate version ${version} of ${name}?`, text, verb: loses ? "Accept the loss" : verb }))) return "Nothing was activated.";
+    await post(`${target}?refold=${refolds}&accept_loss=${loses}`, { version });
     return `Version ${version} of ${name} is active.`;
   });
 }
