@@ -31,7 +31,7 @@ function Filled({first}, _meta, rows) {
   }
 }
 export default {
-  api: 1,
+  api: 3,
   aggregates: {filler: {
     initial: {},
     commands: {Fill: {schema, decide: (_state, data) => [{type: "Filled", data}]}},

@@ -54,8 +54,6 @@ pub(super) struct Features {
     pub(super) module: Option<ModuleState>,
     /// A TypeScript module with zod replaces the samples, and does this for each request.
     pub(super) typescript: Option<Work>,
-    /// That module is deployed in the forms of `api: 2`.
-    pub(super) api_2: bool,
 }
 
 /// The state size of the module's accounts.
@@ -86,7 +84,6 @@ impl Features {
             "typescript=nested" => self.typescript = Some(Work::Nested),
             "typescript=saga" => self.typescript = Some(Work::Saga),
             "typescript=transaction" => self.typescript = Some(Work::Transaction),
-            "api=2" => self.api_2 = true,
             _ => return false,
         }
         true
@@ -109,8 +106,8 @@ pub(super) enum VariantError {
     #[error(
         "`{0}` is not a valid change; expected one of section.key=VALUE, VARIABLE=VALUE, binary=PATH, \
          aggregates=COUNT, query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas, \
-         sagas=awaited, route=any|leader|other, module, module=large, typescript, \
-         typescript=nested|saga|transaction or api=2"
+         sagas=awaited, route=any|leader|other, module, module=large, typescript or \
+         typescript=nested|saga|transaction"
     )]
     Change(String),
     #[error("`{0}` names a node that the benchmarked system does not have")]
@@ -242,9 +239,6 @@ impl FromStr for Variant {
         let mut variant = Self::stock(contestant);
         text.clone_into(&mut variant.name);
         parts.try_for_each(|change| variant.change(change))?;
-        if variant.features.api_2 && variant.features.typescript.is_none() {
-            return Err(VariantError::NoEffect("api=2".to_owned()));
-        }
         Ok(variant)
     }
 }
@@ -308,7 +302,6 @@ mod tests {
             ("phalanx+query-nodes=1", NoEffect("query-nodes=1".into())),
             ("phalanx-3+route=near", Change("route=near".into())),
             ("postgres-3+route=any", NoEffect("route=any".into())),
-            ("phalanx+api=2", NoEffect("api=2".into())),
             ("postgres+keys", NoEffect("keys".into())),
             ("wal+binary=/old", NoEffect("binary=/old".into())),
             (

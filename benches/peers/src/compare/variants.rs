@@ -35,7 +35,7 @@ pub(super) struct Options {
     /// `+VARIABLE=VALUE`, `+binary=PATH` and `+aggregates=COUNT`. `+section.key@2,3=VALUE` applies
     /// to those nodes only. Phalanx also takes `+keys`, `+token`, `+backup`, `+reader`, `+production` (those four),
     /// `+sagas`, `+sagas=awaited`, `+module`, `+module=large`, `+typescript`, `+typescript=nested|saga|transaction`,
-    /// `+api=2`, `+views=postgres`, `+route=leader` and `+query-nodes=COUNT`.
+    /// `+views=postgres`, `+route=leader` and `+query-nodes=COUNT`.
     #[arg(value_name = "VARIANT")]
     pub(super) variants: Vec<Variant>,
     /// Numbers of concurrent clients to measure. With four or more, the results are fitted to the Universal

@@ -74,12 +74,7 @@ fn module_file(
 ) -> Result<Option<PathBuf>, CompareError> {
     let features = variant.features;
     if features.typescript.is_some() {
-        let name = if features.api_2 {
-            "bank-api-2.ts"
-        } else {
-            "bank.ts"
-        };
-        return Ok(Some(args.sdk.join("bench").join(name)));
+        return Ok(Some(args.sdk.join("bench/bank.ts")));
     }
     let source = match features.module {
         None => return Ok(None),
