@@ -270,4 +270,4 @@ const account_totals = {
   },
 };
 
-export default { api: 1, aggregates: { account: aggregate }, views: { accounts, account_totals } };
+export default { api: 3, aggregates: { account: aggregate }, views: { accounts, account_totals } };

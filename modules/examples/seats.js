@@ -17,7 +17,7 @@ function object(properties) {
 }
 
 export default {
-  api: 1,
+  api: 3,
   description: "Seats, and who holds them.",
 
   aggregates: {

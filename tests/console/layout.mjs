@@ -12,7 +12,7 @@ const SOURCE = `${"// A line of a library.\n".repeat(6000)}
 const schema = { type: "object", properties: { team: { type: "string" } }, required: ["team"] };
 const fail = () => { throw new Error("out of order"); };
 export default {
-  api: 2,
+  api: 3,
   aggregates: {
     invitation: {
       initial: { team: "" },

@@ -15,7 +15,7 @@ const PAYER = `
 const pay = { transaction: "Pay", body: {} };
 const ids = ["acme!a", "acme!b"];
 export default {
-  api: 2,
+  api: 3,
   aggregates: {
     payer: {
       initial: {},

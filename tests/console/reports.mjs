@@ -11,7 +11,7 @@ const MODULE = `
   const properties = { shop: { type: "string" }, cents: { type: "integer" }, at: { type: ["integer", "null"] }, tags: { type: "array" } };
   const schema = { type: "object", properties };
   export default {
-    api: 1,
+    api: 3,
     aggregates: {
       sale: {
         initial: {},

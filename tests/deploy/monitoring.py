@@ -24,7 +24,7 @@ METRICS_PAGE = (ROOT / "docs/reference/metrics.md").read_text()
 DASHBOARD = json.loads((MONITORING / "dashboard.json").read_text())
 TARGETS = [target for panel in DASHBOARD["panels"] for target in panel.get("targets", [])]
 # Only the series of a named store have the label `store`.
-MODULE = """export default {api: 1, views: {opened: {
+MODULE = """export default {api: 3, views: {opened: {
   store: "reports", key: "id", columns: {id: "text"}, on: {account: {AccountOpened: (_, {id}, rows) => rows.put({id})}},
 }}};"""
 SELECTOR = r'(?<![\w"])(?:phalanx_\w+|process_\w+|up\b)(?:\{(?:"[^"]*"|[^"}])*\})?'

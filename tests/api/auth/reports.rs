@@ -18,7 +18,7 @@ const schema = {type: "object", properties: {rows: {type: "string"}}, required: 
 const Put = (data, _meta, rows) => JSON.parse(data.rows).forEach(
   ([id, next, owner, cents, note, size]) => rows.put({id, next, owner, cents, note: note?.repeat(size ?? 1) ?? null, secret: "s"}));
 export default {
-  api: 1,
+  api: 3,
   aggregates: {graph: {
     initial: {},
     commands: {Put: {schema, decide: (_state, data) => [{type: "Put", data}]}},

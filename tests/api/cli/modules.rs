@@ -23,7 +23,7 @@ fn greeter(greeting: &str) -> String {
     format!(
         r#"/** @import {{ Module }} from "phalanx-sdk" */
 export default {{
-  api: 1,
+  api: 3,
   description: "Greets Zoë.",
   aggregates: {{door: {{
     initial: {{}},

@@ -292,7 +292,7 @@ fn a_first_read_is_told_where_the_row_is_or_what_to_declare() {
     let site = serving(&[]);
     let module = |views: &str| {
         format!(
-            "export default {{api: 2, {views} aggregates: {{lamp: {{
+            "export default {{api: 3, {views} aggregates: {{lamp: {{
                 initial: {{on: false}},
                 commands: {{Light: {{decide: () => [{{type: 'Lit'}}]}}}},
                 events: {{Lit: {{evolve: () => ({{on: true}})}}}},

@@ -70,7 +70,7 @@ fn an_etag_or_a_watch_id_from_before_a_deployment_gets_the_new_state() {
 #[test]
 fn a_publication_gets_states_from_the_new_code_of_another_module() {
     let site = serving(&["tally"]);
-    let totals = "export default {api: 1, publications: {totals: {withState: true, events: {total: {type: 'object'}},
+    let totals = "export default {api: 3, publications: {totals: {withState: true, events: {total: {type: 'object'}},
         on: {tally: {Added: (_data, _meta, state) => ({type: 'total', data: state})}}}}};";
     site.deploy("totals", totals);
     site.ok(&subscribe("worker", "totals"));

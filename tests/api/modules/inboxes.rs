@@ -161,7 +161,7 @@ fn a_repeat_applies_nothing_twice_after_map_has_changed() {
         "inboxes.hook"
     );
     for name in ["hook", "payments"] {
-        let source = format!("export default {{api: 1, inboxes: {{{name}: {{map: () => []}}}}}}");
+        let source = format!("export default {{api: 3, inboxes: {{{name}: {{map: () => []}}}}}}");
         assert_eq!(reasons(&site.answer(&put("other", source))), ["name-taken"]);
     }
 
@@ -280,7 +280,7 @@ fn bad_requests_and_bad_mappings_are_named_and_apply_nothing() {
 fn an_inbox_without_id_takes_cloudevents_with_the_retryable_codes_of_its_section() {
     let section = "[inboxes.hook]\nretryable = [\"account-not-open\"]\n";
     let site = Fixture::with(|setup| two_shards(setup).with_config(section));
-    let source = "export default {api: 1, inboxes: {hook: {map: ({type, subject, data}) =>
+    let source = "export default {api: 3, inboxes: {hook: {map: ({type, subject, data}) =>
         type === 'paid' ? [{send: 'account', id: subject, command: 'Deposit', body: data}] : []}}}";
     site.deploy("bank", source);
     let data = json!({"amount_cents": 5});

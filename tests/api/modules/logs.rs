@@ -23,7 +23,7 @@ fn talking() -> Fixture {
           if (fails) throw new Error(text);
           return [{type: 'Said', data}];
         }
-        export default {api: 1, aggregates: {talk: {
+        export default {api: 3, aggregates: {talk: {
           commands: {Say: {schema: {type: 'object'}, decide}}, events: {Said: {evolve: (state) => state}},
         }}};
         //# sourceMappingURL=data:application/json;base64,";

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{Modules as _, command, post, serving, text};
 
-const TOKENS: &str = "export default {api: 2,
+const TOKENS: &str = "export default {api: 3,
     aggregates: {token: {
         justifications: {operator: 1000},
         commands: {Issue: {schema: {}, decide: (state, body, context) => [{type: 'Issued', data: {...body, id: context.uuid()}}]}},

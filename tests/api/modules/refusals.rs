@@ -21,7 +21,7 @@ fn reader(kind: &str, name: &str, of: &str, accepts: &str) -> String {
         _ => "",
     };
     format!(
-        "export default {{api: 1, {accepts} {kind}: {{{name}: {{{rest} on: {{{of}: {{Added: () => null}}}}}}}}}};"
+        "export default {{api: 3, {accepts} {kind}: {{{name}: {{{rest} on: {{{of}: {{Added: () => null}}}}}}}}}};"
     )
 }
 

@@ -185,18 +185,18 @@ fn a_module_that_does_not_load_or_has_the_wrong_form_is_refused_with_the_cause()
         ("\n\nconst = 1;", "bad.js:3"),
         ("\nthrow new Error('early');", "bad.js:2: Error: early"),
         (&mapped, "rules.ts:7"),
-        ("import {z} from 'zod'; export default {api: 1};", "import"),
+        ("import {z} from 'zod'; export default {api: 3};", "import"),
         ("for (;;);", "cpu_limit_ms"),
         ("new Uint8Array(2 ** 30);", "heap_bytes"),
         (
-            "await new Promise(() => {}); export default {api: 1};",
+            "await new Promise(() => {}); export default {api: 3};",
             "promise",
         ),
         (
-            "export default {api: 1, description: String(Date.now())};",
+            "export default {api: 3, description: String(Date.now())};",
             "context.now",
         ),
-        ("export default {api: 4};", "api: 1"),
+        ("export default {api: 4};", "api: 3"),
     ];
     let changes = [
         ("m.reactors = {};", "`reactors`"),

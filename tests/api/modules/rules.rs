@@ -133,7 +133,7 @@ fn with_several_shards_the_deployment_warns_and_the_ids_need_a_partition() {
             assert!(warnings.contains(words), "{warnings}");
         }
     }
-    let other = site.deploy("other", "export default {api: 2}");
+    let other = site.deploy("other", "export default {api: 3}");
     assert_eq!(other["warnings"], json!([]));
 
     let refused = site.answer(&school("Enrol", "pottery", "ada"));

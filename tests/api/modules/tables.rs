@@ -53,7 +53,7 @@ fn a_link_follows_deployments_and_holds_its_target() {
     let site = billing("sqlite", "");
     let linking = |links: &str| {
         format!(
-            "export default {{api: 1, views: {{debts: {{from: 'bill', key: 'id', \
+            "export default {{api: 3, views: {{debts: {{from: 'bill', key: 'id', \
              columns: {{id: 'text', person: 'text', total: 'integer'}}, links: {{{links}}}}}}}}};"
         )
     };

@@ -12,7 +12,7 @@ use crate::cases::{Fixture, assert_problem};
 const SWEEP: &str = "/v1/transactions/Sweep";
 
 /// `Script` returns `body.result`, or else a rejection that echoes its states and context.
-const SCRIPT: &str = "export default {api: 2, transactions: {Script: {
+const SCRIPT: &str = "export default {api: 3, transactions: {Script: {
     schema: {type: 'object', properties: {from: {type: 'string'}}},
     rejections: {shown: {}, strict: {required: ['why']}},
     participants: body => body.all.map(it => ({type: it.split('/')[0], id: it.split('/')[1]})),
@@ -129,7 +129,7 @@ fn a_retry_gets_its_first_reply_from_later_versions() {
             "{change}"
         );
     }
-    let removed = site.deploy("bank", "export default {api: 2}");
+    let removed = site.deploy("bank", "export default {api: 3}");
     assert!(
         removed
             .to_string()

@@ -76,7 +76,7 @@ fn a_changed_or_removed_command_names_the_modules_that_send_it() {
     let sender = |name: &str| {
         let effect = "{send: 'tally', id: 'a', command: 'Add', body: {amount: 1}}";
         let events = format!("{{Sent: {{evolve: it => it, effects: () => [{effect}]}}}}");
-        format!("export default {{api: 1, aggregates: {{{name}: {{events: {events}}}}}}};")
+        format!("export default {{api: 3, aggregates: {{{name}: {{events: {events}}}}}}};")
     };
     for name in ["shop", "kiosk"] {
         site.deploy(name, &sender(name));

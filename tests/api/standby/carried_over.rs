@@ -147,8 +147,8 @@ fn only_the_successor_repeats_an_open_call_and_it_keeps_the_key() {
         ))
     };
     let source = Site::new(1, 1).with(|setup| calling(setup, &old)).serving();
-    let calls = "api: 1, calls: {mail: {endpoint: 'mail', schema: {}, request: (json) => ({json}), response: () => ({output: 'sent'})}},";
-    deploy(&source, "script", &SCRIPT.replace("api: 1,", calls));
+    let calls = "api: 3, calls: {mail: {endpoint: 'mail', schema: {}, request: (json) => ({json}), response: () => ({output: 'sent'})}},";
+    deploy(&source, "script", &SCRIPT.replace("api: 3,", calls));
     let call = |id: &str| json!({"call": "mail", "body": {"id": id}, "done": {"command": "Reply", "field": "text"}});
     set_off(&source, "done", call("done"));
     wait_notes(&source, "done", &["sent"]);

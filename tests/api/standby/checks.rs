@@ -115,7 +115,7 @@ fn an_event_that_only_the_standby_parks_is_a_difference() {
     let standby = Site::new(1, 1).standby_of(&source);
     let _standby = (standby.with(|setup| setup.set("MODULES__HEAP_BYTES", 8 << 20))).following();
     source.ok(&deployment(
-        "export default {api: 2,
+        "export default {api: 3,
             aggregates: {tank: {
                 initial: {size: 0},
                 commands: {Fill: {decide: () => [{type: 'Filled'}]}},

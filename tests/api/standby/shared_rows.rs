@@ -12,7 +12,7 @@ use serde_json::json;
 const STEPS: &str = r#"
 const schema = { type: "object", properties: { number: { type: "integer" } }, required: ["number"], additionalProperties: false };
 export default {
-  api: 1,
+  api: 3,
   aggregates: {
     step: {
       initial: { number: 0 },

@@ -73,8 +73,8 @@ fn webhooks_that_another_member_has_refused() {
             .set("HTTP__MAX_BODY_BYTES", 4096)
     });
     cluster.start_all();
-    let inboxes = "api: 2, inboxes: {broken: {id: () => 'e', map: (body) => body.no.field}},";
-    let module = include_str!("../../api/modules/js/script.js").replace("api: 1,", inboxes);
+    let inboxes = "api: 3, inboxes: {broken: {id: () => 'e', map: (body) => body.no.field}},";
+    let module = include_str!("../../api/modules/js/script.js").replace("api: 3,", inboxes);
     let put = Request::new("PUT", "/v1/modules/script").header("Content-Type", "text/javascript");
     client::expect_success(&mut cluster.client(2), &put.body(module));
 
@@ -150,8 +150,8 @@ fn a_sink_and_an_endpoint_that_fail_for_a_minute() {
     let node = NodeSetup::new(directory.path())
         .with_config(&sections)
         .start();
-    let calls = "api: 1, calls: {mail: {endpoint: 'mail', schema: {}, request: (json) => ({json}), response: () => ({output: 'sent'})}},";
-    let module = include_str!("../../api/modules/js/script.js").replace("api: 1,", calls);
+    let calls = "api: 3, calls: {mail: {endpoint: 'mail', schema: {}, request: (json) => ({json}), response: () => ({output: 'sent'})}},";
+    let module = include_str!("../../api/modules/js/script.js").replace("api: 3,", calls);
     let put = |target, kind| Request::new("PUT", target).header("Content-Type", kind);
     for request in [
         put("/v1/modules/script", "text/javascript").body(module),

@@ -20,8 +20,8 @@ fn calls_and_cron_timers_survive_a_failover_and_a_member_without_the_endpoint() 
         *setup = setup.clone().with_config(&section);
     }
     cluster.start_all();
-    let calls = "api: 1, calls: {mail: {endpoint: 'mail', schema: {}, request: (json) => ({json}), response: () => ({output: 'sent'})}},";
-    let module = source("tests/api/modules/js/script.js").replace("api: 1,", calls);
+    let calls = "api: 3, calls: {mail: {endpoint: 'mail', schema: {}, request: (json) => ({json}), response: () => ({output: 'sent'})}},";
+    let module = source("tests/api/modules/js/script.js").replace("api: 3,", calls);
     wait::until("the deployment names the member", SOON, || {
         let warnings = deploy(&cluster, 1, "script?dry_run=true", &module)["warnings"].to_string();
         assert!(!warnings.contains("node 2 lacks"), "{warnings}");

@@ -24,7 +24,7 @@ fn a_view_that_is_being_read_gets_consecutive_commands_in_their_order() {
     cluster.store_at(
         1,
         &put.body(format!(
-            "export default {{api: 1, views: {{turns: {view}}}}};"
+            "export default {{api: 3, views: {{turns: {view}}}}};"
         )),
     );
 

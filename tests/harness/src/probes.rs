@@ -278,7 +278,7 @@ impl<'a> Operation<'a> {
             "If-None-Match" => "*",
             "Prefer" => "return=representation",
             "traceparent" => "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01",
-            "modules" => return json!({"shop": "export default {api: 1};"}),
+            "modules" => return json!({"shop": "export default {api: 3};"}),
             "queries" => {
                 return json!({"all": "/v1/views/accounts?limit=1000", "one": "/v1/views/accounts/<id>"});
             }

@@ -12,7 +12,7 @@ pub const USERS: &str = "
 const normalize = (email) => email;
 const stores = (type) => ({schema: {type: 'object'}, decide: (state, data) => [{type, data}]});
 const set = (id, body) => ({send: 'user', id, command: 'Set', body});
-export default {api: 2,
+export default {api: 3,
     aggregates: {user: {
         initial: {email: null, handles: []},
         unique: {email: (state) => state.email && normalize(state.email), handle: (state) => state.handles},

@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { PACKAGE, TIMEOUT_MS, startNode } from "./harness.mjs";
 
 const SALES = `export default {
-  api: 1,
+  api: 3,
   views: {
     sales: {
       key: "id",

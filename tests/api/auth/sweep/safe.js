@@ -50,7 +50,7 @@ const rowsOf = (type) => ({ from: type, key: "id", columns: { id: "text" }, row:
 const publish = { Filled: checked("publish", () => ({ type: "filled", data: {} })) };
 
 export default {
-  api: 2,
+  api: 3,
   aggregates: {
     vault: { ...safe, present: checked("present", () => ({ isLocked: true })) },
     purse: safe,

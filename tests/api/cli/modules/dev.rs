@@ -288,7 +288,7 @@ fn an_older_module_is_warned_of_what_the_third_api_refuses() {
     };
     let source = "import {z} from 'zod';
         const schema = z.object({price: z.number().transform((it) => it * 100).pipe(z.int())});
-        export default {api: 2, aggregates: {item: {
+        export default {api: 3, aggregates: {item: {
             state: {requried: []},
             commands: {Set: {schema, decide: (state, data) => [{type: 'Set', data}]}},
             events: {Set: {schema, evolve: (state, data) => data}},

@@ -16,7 +16,7 @@ type Door = { guests: string[] };
 class Visit { note?: string }
 
 export default {
-  api: 1,
+  api: 3,
   aggregates: { door: {
     initial: { guests: [] } satisfies Door,
     commands: { Enter: {

@@ -186,7 +186,7 @@ fn an_event_may_gain_a_required_field_until_it_is_stored() {
     let module = |required: &str| {
         format!(
             "const schema = {{type: 'object', properties: {{a: {{type: 'integer'}}, b: {{type: 'integer'}}}}, required: [{required}]}};
-            export default {{api: 2, aggregates: {{note: {{
+            export default {{api: 3, aggregates: {{note: {{
                 initial: {{}},
                 commands: {{Write: {{decide: () => [{{type: 'Written', data: {{a: 1, b: 2}}}}]}}}},
                 events: {{Written: {{schema, evolve: (state) => state}}}},

@@ -34,7 +34,7 @@ fn a_field_of_a_state_stays_while_another_module_reads_it() {
     };
     let school = |field: &str| {
         format!(
-            "export default {{api: 2, transactions: {{Enrol: {{
+            "export default {{api: 3, transactions: {{Enrol: {{
           rejections: {{full: {{}}}},
           participants: () => [{{type: 'course', id: 'a'}}],
           decide: ([it]) => it.total >= it.{field} ? {{rejection: 'full'}} : [],

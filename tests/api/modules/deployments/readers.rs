@@ -14,7 +14,7 @@ use crate::modules::{
 
 const SALARY: i64 = 73_519;
 
-const STAFF: &str = "export default {api: 2,
+const STAFF: &str = "export default {api: 3,
     aggregates: {employee: {
         initial: {name: '', salary: 0},
         present: (state, caller) => {

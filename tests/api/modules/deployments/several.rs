@@ -9,7 +9,7 @@ use crate::cases::{Fixture, assert_problem};
 use crate::modules::bills::{bills, charge};
 use crate::modules::{Modules as _, each, fixture, post, serving, tally};
 
-const RETIRED: &str = "export default {api: 1};";
+const RETIRED: &str = "export default {api: 3};";
 
 #[test]
 fn all_modules_of_a_request_are_activated_or_none() {

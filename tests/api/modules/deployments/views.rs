@@ -10,7 +10,7 @@ use crate::modules::bills::{bills, build_of, charge, rebuild};
 use crate::modules::{Modules as _, fixture, serving, tally, text};
 
 const HUNDREDFOLD: &str = "view.on.tally.Added = (data, {id}, rows) => rows.put({id, total: (rows.get(id)?.total ?? 0) + data.amount * 100});";
-const READER: &str = "export default {api: 1, views: {
+const READER: &str = "export default {api: 3, views: {
     states: {from: 'tally', key: 'id', columns: {id: 'text', total: 'integer'}},
     sums: {key: 'id', columns: {id: 'text', total: 'integer'}, on: {tally: {
       Added: (data, {id}, rows) => rows.put({id, total: (rows.get(id)?.total ?? 0) + data.amount}),
@@ -42,7 +42,7 @@ fn a_deployment_warns_of_a_view_that_fails_on_stored_events() {
         let view = format!(
             "{{from: 'tally', key: 'id', columns: {{id: 'text', total: 'integer'}}, {more}}}"
         );
-        format!("export default {{api: 2, views: {{states: {view}}}}};")
+        format!("export default {{api: 3, views: {{states: {view}}}}};")
     };
     assert_eq!(site.deploy("reader", &states(""))["warnings"], json!([]));
 
@@ -148,7 +148,7 @@ fn a_helper_that_matters_only_for_a_join_of_two_types_rebuilds_it() {
     let joining = |label: &str| {
         format!(
             "const label = name => {label};
-            export default {{api: 1, views: {{labels: {{key: 'id', columns: {{id: 'text', name: 'text'}}, on: {{
+            export default {{api: 3, views: {{labels: {{key: 'id', columns: {{id: 'text', name: 'text'}}, on: {{
               person: {{Named: ({{name}}, {{id}}, rows) => rows.put({{id, name}})}},
               bill: {{Charged: ({{person}}, {{id}}, rows) => {{
                 const known = rows.get(person);

@@ -14,6 +14,7 @@ const summing = (keyOf) => ({
   key: "id",
   columns: { id: "text", total: "integer" },
   indexes: [["total"]],
+  keepsErased: true,
   on: {
     bill: {
       Charged: (data, meta, rows) => {
@@ -25,7 +26,7 @@ const summing = (keyOf) => ({
 });
 
 export default {
-  api: 1,
+  api: 3,
   aggregates: {
     person: {
       initial: { name: "" },
@@ -47,6 +48,7 @@ export default {
     newest_bills: {
       key: "id",
       columns: { id: "text", bill: "text" },
+      keepsErased: true,
       on: { bill: { Charged: (data, meta, rows) => rows.put({ id: data.person, bill: meta.id }) } },
     },
   },

@@ -5,7 +5,7 @@ const records = (type) => ({ internal: true, schema: anything, decide: (_state, 
 const price = { type: "object", properties: { cents: { type: "integer" } }, required: ["cents"] };
 
 export default {
-  api: 2,
+  api: 3,
   calls: {
     charge: {
       endpoint: "payments",

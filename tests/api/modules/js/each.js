@@ -1,7 +1,7 @@
 // A transaction that sends one command to each of several scripts, and an inbox that sends what its requests list.
 
 export default {
-  api: 2,
+  api: 3,
   transactions: {
     Each: {
       schema: { type: "object", properties: { ids: { type: "array" }, command: { type: "string" }, body: { type: "object" } }, required: ["ids"] },

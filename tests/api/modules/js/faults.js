@@ -86,7 +86,7 @@ for (const [name, declare] of Object.entries(effects)) events[name] = { evolve: 
 for (const name in { ...evolutions, ...effects }) commands[name] = { decide: () => [counted, { type: name }] };
 
 export default {
-  api: 1,
+  api: 3,
   aggregates: {
     faulty: { initial: { count: 0, log: [] }, justifications: { operator: 1_000_000 }, rejections: { "too-big": sized }, commands, events },
   },

@@ -18,7 +18,7 @@ const lines = {
 };
 
 export default {
-  api: 1,
+  api: 3,
   views: {
     bill_states: state,
     bill_states_now: { ...state, onDemand: true },

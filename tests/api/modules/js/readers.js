@@ -30,7 +30,7 @@ function announce({ text }, meta, state) {
 }
 
 export default {
-  api: 1,
+  api: 3,
   views: {
     things: {
       key: "id",

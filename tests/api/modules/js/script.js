@@ -12,7 +12,7 @@ function fromNow(effect, now) {
 }
 
 export default {
-  api: 1,
+  api: 3,
   aggregates: {
     script: {
       initial: { notes: [], onErase: [] },

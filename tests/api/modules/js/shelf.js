@@ -4,7 +4,7 @@ const anything = { type: "object" };
 const put = (data) => ({ type: "Put", data });
 
 export default {
-  api: 1,
+  api: 3,
   aggregates: {
     shelf: {
       initial: { items: [] },

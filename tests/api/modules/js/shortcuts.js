@@ -21,7 +21,7 @@ function act(how) {
 }
 
 export default {
-  api: 2,
+  api: 3,
   aggregates: {
     box: {
       initial: { total: 0, padding: "" },

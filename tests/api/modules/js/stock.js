@@ -1,7 +1,7 @@
 // Baskets of many lines, and a view that reads a row for each line.
 
 export default {
-  api: 2,
+  api: 3,
   aggregates: {
     basket: {
       commands: { Buy: { schema: { type: "object" }, decide: (_state, data) => [{ type: "Bought", data }] } },

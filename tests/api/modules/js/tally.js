@@ -4,7 +4,7 @@ const integer = { type: "integer" };
 const object = (properties) => ({ type: "object", properties, required: Object.keys(properties), additionalProperties: false });
 
 export default {
-  api: 1,
+  api: 3,
   aggregates: {
     tally: {
       initial: { total: 0 },

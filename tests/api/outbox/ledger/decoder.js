@@ -7,7 +7,7 @@ const text = (bytes) => String.fromCharCode(...bytes);
 const same = (a, b) => JSON.stringify(a && [...a]) === JSON.stringify(b);
 
 export default {
-  api: 2,
+  api: 3,
   inboxes: {
     decoded: {
       decode({ key, value, headers }) {

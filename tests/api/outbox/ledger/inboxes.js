@@ -4,7 +4,7 @@
 const deposit = (id, amount_cents) => [{ send: "account", id, command: "Deposit", body: { amount_cents } }];
 
 export default {
-  api: 2,
+  api: 3,
   inboxes: {
     events: {
       map({ type, id, subject, data }) {

@@ -4,7 +4,7 @@ const deposit = (cents, reference) => [{ send: "account", id: "a", command: "Dep
 const textOf = (bytes) => new TextDecoder().decode(bytes);
 
 export default {
-  api: 2,
+  api: 3,
   inboxes: {
     csv: {
       decode({ value }) {

@@ -20,7 +20,7 @@ const PREFIX: &str = "\0\0\0\0\x07";
 const UNDECODED: &str = r#"
 const deposit = (cents) => [{ send: "account", id: "a", command: "Deposit", body: { amount_cents: cents } }];
 export default {
-  api: 2,
+  api: 3,
   inboxes: {
     keyed: { id: (body, headers) => headers["payment-id"] ?? headers["phalanx-key"], map: (body) => deposit(body.cents) },
     pings: { map: (event) => deposit(Number(event.id)) },

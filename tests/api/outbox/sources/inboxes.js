@@ -4,7 +4,7 @@ const acceptsText = false;
 const deposit = (id, body) => ({ send: "account", id, command: "Deposit", body, retryable: ["account-not-open"] });
 
 export default {
-  api: 2,
+  api: 3,
   inboxes: {
     events: {
       map: ({ type, data }) => (type === "payment.received" ? [deposit(data.account, { amount_cents: data.amount_cents })] : []),

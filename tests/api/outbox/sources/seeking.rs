@@ -82,7 +82,7 @@ fn a_seek_applies_a_parked_message_that_a_retry_has_ignored() {
     let site = reading(&bus.source("plain"));
     bus.send([unmappable("a", 9)]);
     site.wait_parked(&["0-1"]);
-    site.deploy("export default {api: 2, inboxes: {plain: {id: () => 'any', map: () => []}}};");
+    site.deploy("export default {api: 3, inboxes: {plain: {id: () => 'any', map: () => []}}};");
     site.cli(&["sources", "retry", "bank", "0-1"]).ok();
     site.deploy_fix();
     site.act("pause");

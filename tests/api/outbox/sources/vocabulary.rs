@@ -20,7 +20,7 @@ const schema = { type: "object" };
 const unchanged = { schema, evolve: (state) => state };
 const jam = () => { throw new Error("jammed"); };
 export default {
-  api: 1,
+  api: 3,
   aggregates: { gear: {
     initial: {},
     commands: {

@@ -60,7 +60,7 @@ const payment = defineAggregate({
 });
 
 export default defineModule({
-  api: 1,
+  api: 3,
   aggregates: { wallet, payment },
   views: {
     // A running sum, which reveals any duplicated or missed event.

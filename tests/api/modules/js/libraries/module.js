@@ -9,8 +9,8 @@ const refuse = (name, hook) => (refusals[name]?.[0] === hook ? refusals[name][1]
 const decide = (_state, { name }, { now }) => [{ type: "Ran", data: { name, now, value: cases[name]?.() ?? refuse(name, "decide") } }];
 
 export default {
-  api: 2,
-  // This needs the globals of `api: 2` at load time, before the module's `api` is known.
+  api: 3,
+  // This needs the globals at load time.
   description: DateTime.fromISO("2020-01-01", { zone: "Asia/Tokyo" }).toISO(),
   aggregates: {
     lab: {
