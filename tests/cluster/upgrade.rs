@@ -76,7 +76,8 @@ fn a_cluster_rolls_forward_under_load_and_back_before_its_last_member() {
 /// Stores an erased account, a large order and a module.
 fn plant(site: &Site) {
     let module = Request::new("PUT", "/v1/modules/lamps").header("Content-Type", "text/javascript");
-    site.ok(&module.body(MODULE));
+    // Until the last member is upgraded, only the last release takes new source.
+    site.cluster.store_at(2, &module.body(MODULE));
     for request in [
         client::open("a"),
         client::open("gone"),

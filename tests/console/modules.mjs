@@ -122,16 +122,18 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   for (const text of ["running, 40 %", MARKUP, "tally_totals"]) await see(text, card("Check against history"));
   await look("module-check");
 
-  // The dialog of an activation warns of a field that `present` would newly show.
-  const presenting = (/** @type {string} */ result) => tally.replace("initial:", `present: (state) => (${result}), initial:`).replaceAll("tally", "score");
+  // The dialog of an activation asks for consent to show a field that `present` hides.
+  const presenting = (/** @type {string} */ result) => tally.replace("initial:", `present: (state) => (${result}), presented: {}, initial:`).replaceAll("tally", "score");
   await ask("PUT", "/v1/modules/score", presenting("state"), "text/javascript");
   await command("score/a", "Add", { amount: 1 });
   await ask("PUT", "/v1/modules/score", presenting("{}"), "text/javascript");
   await page.reload();
   await open("modules/score?version=1");
-  await press("Activate version 1");
-  await see("would newly see `/total` of `score`", page.getByRole("dialog"));
-  await confirm("Activate");
+  await tolerating([409], async () => {
+    await press("Activate version 1");
+    await see("would newly see `/total` of `score`", page.getByRole("dialog"));
+    await confirm("Accept the loss");
+  });
   await page.getByRole("link", { name: "Version 1 active" }).waitFor();
 
   // A chain has all events of the transactions that an effect and a timer have sent.

@@ -23,7 +23,7 @@ fn module(expression: &str) -> Program {
          commands: {{Do: {{decide: (s, b, c) => [{{type: 'Done', data: {{value: value(c)}}}}]}}}},\
          events: {{Done: {{evolve: (state) => state}}}}}}}}}};"
     );
-    Program::new(1, "m", source.into())
+    Program::new(1, "m", source.into()).of_first_runtime()
 }
 
 fn decide(engines: &Engines, program: &Program) -> Result<Value, String> {
@@ -117,20 +117,10 @@ fn what_could_differ_between_runs_or_is_no_json_fails_with_its_cause() {
     }
 }
 
-#[test]
-fn only_development_exposes_a_module_variable() {
-    let program = module("++calls");
-    let twice = |engines: Engines| [(); 2].map(|()| decide(&engines, &program));
-    assert_eq!(twice(engines(false)), [Ok(json!(1)), Ok(json!(2))]);
-    let [first, second] = twice(engines(true));
-    assert_eq!(first, Ok(json!(1)));
-    assert!(second.unwrap_err().contains("reading a variable"));
-}
-
 /// A module whose command stores `value`, and whose event sets the state's `n` to that.
-fn stateful(api: u8, top_level: &str, initial: &str, value: &str) -> Program {
+fn stateful(top_level: &str, initial: &str, value: &str) -> Program {
     let source = format!(
-        "{top_level};\nexport default {{api: {api}, aggregates: {{t: {{\
+        "{top_level};\nexport default {{api: 3, aggregates: {{t: {{\
          state: {{properties: {{n: {{type: 'integer'}}}}}}, initial: {{n: {initial}}},\
          commands: {{Do: {{decide: (s, b, context) => [{{type: 'Done', data: {{value: {value}}}}}]}}}},\
          events: {{Done: {{evolve: (state, data) => ({{n: data.value}})}}}}}}}}}};"
@@ -139,24 +129,44 @@ fn stateful(api: u8, top_level: &str, initial: &str, value: &str) -> Program {
 }
 
 #[test]
-fn development_fails_the_first_wrong_command_of_the_third_api() {
-    for (top_level, initial, value, words) in [
-        ("let n = 0", "0", "++n", "reading a variable"),
-        ("const at = Date.now()", "0", "at", "reads the clock"),
-        ("", "new Date().getFullYear()", "1", "reads the clock"),
-        ("", "0", "80.5", "after `Do` violates its schema at /n"),
-    ] {
-        let run = |api, is_development| {
-            let program = stateful(api, top_level, initial, value);
-            decide(&engines(is_development), &program)
-        };
-        let failure = run(3, true).unwrap_err();
-        assert!(failure.contains(words), "{value}: {failure}");
-        assert!(run(3, false).is_ok() && run(2, true).is_ok(), "{value}");
+fn the_first_wrong_command_fails_on_every_node() {
+    for is_development in [false, true] {
+        for (top_level, initial, value) in [
+            ("let n = 0", "0", "++n"),
+            ("const at = Date.now()", "0", "at"),
+            ("", "new Date().getFullYear()", "1"),
+        ] {
+            let program = stateful(top_level, initial, value);
+            let failure = decide(&engines(is_development), &program).unwrap_err();
+            assert!(failure.contains("freshly loaded"), "{value}: {failure}");
+        }
+        let value = "parseInt(context.randomHex(4), 16)";
+        let pure = stateful("const unused = Date.now()", "0", value);
+        decide(&engines(is_development), &pure).unwrap();
     }
-    let value = "parseInt(context.randomHex(4), 16)";
-    let pure = stateful(3, "const unused = Date.now()", "0", value);
-    decide(&engines(true), &pure).unwrap();
+}
+
+#[test]
+fn a_stored_version_may_have_an_initial_state_that_depends_on_the_clock() {
+    let program = stateful("", "new Date().getFullYear()", "1").stored(3, 1);
+    decide(&engines(false), &program).unwrap();
+}
+
+#[test]
+fn a_repeat_stops_after_as_many_events_as_its_call() {
+    // The effects take longer than a call may work ahead, so only the first ones are checked.
+    let source = "const validate = (value) => { for (let turn = 0; turn < 20_000; turn++); return {value}; };
+        const describe = () => ({type: 'object'});
+        const schema = {'~standard': {version: 1, vendor: 'test', validate, jsonSchema: {input: describe, output: describe}}};
+        const effects = () => Array.from({length: 100}, (_, n) => ({send: 't', id: `a${n}`, command: 'Do'}));
+        export default {api: 3, aggregates: {t: {
+          commands: {Do: {schema, decide: () => [{type: 'Done'}]}},
+          events: {Done: {evolve: (it) => it, effects}},
+        }}};";
+    let (engines, program) = (engines(true), Program::new(1, "m", source.into()));
+    for _ in 0..3 {
+        decide(&engines, &program).unwrap();
+    }
 }
 
 #[test]
@@ -188,8 +198,10 @@ fn the_first_api_keeps_its_globals_and_its_order() {
 #[test]
 fn a_module_loads_or_fails_under_the_api_that_it_names() {
     for is_development in [false, true] {
-        let load =
-            |source: &str| engines(is_development).load(&Program::new(1, "m", source.into()));
+        let load = |source: &str| {
+            let program = Program::new(1, "m", source.into()).of_first_runtime();
+            engines(is_development).load(&program)
+        };
         let loaded = load("export default {api: 2, description: `at ${Date.now()}`}").unwrap();
         let start = r#"{"format":4,"api":2,"description":"at 0""#;
         assert!(loaded.manifest.starts_with(start), "{}", loaded.manifest);
@@ -208,7 +220,7 @@ fn a_module_loads_or_fails_under_the_api_that_it_names() {
 #[test]
 fn a_batch_gives_each_command_its_own_result_and_hands_back_those_after_a_slow_one() {
     let source = "const decide = (_, {turns}) => { for (let turn = 0; turn < turns; turn++); return turns && []; };
-        export default {api: 1, aggregates: {t: {commands: {Do: {decide}}, events: {Done: {evolve: (it) => it}}}}};";
+        export default {api: 3, aggregates: {t: {commands: {Do: {decide}}, events: {Done: {evolve: (it) => it}}}}};";
     let (engines, program) = (engines(false), Program::new(1, "m", source.into()));
     let inputs = [1, 0, 2, 500_000, 3].map(|turns| {
         json!({"op": "decide", "type": "t", "state": turns, "command": "Do", "body": {"turns": turns}, "context": {}}).to_string()

@@ -5,6 +5,7 @@ mod events;
 mod losses;
 mod measurements;
 mod plans;
+mod protections;
 mod readers;
 mod readiness;
 mod rollbacks;

@@ -32,15 +32,18 @@ mod outdated;
 mod parity;
 mod presentation;
 mod publications;
+mod quickjs;
 mod quoted_errors;
 mod random;
 mod reads;
 mod refusals;
+mod repeats;
 mod replay_limits;
 mod restored_effects;
 mod round_trips;
 mod routes;
 mod rules;
+pub(crate) mod runtimes;
 mod scopes;
 mod second_api;
 mod sent_transactions;
@@ -130,6 +133,12 @@ fn activate(name: &str, version: u64) -> Request {
         &format!("/v1/modules/{name}/activate"),
         json!({"version": version}),
     )
+}
+
+/// Activates a version with `--accept-loss`.
+fn activate_with_loss(name: &str, version: u64) -> Request {
+    let target = format!("/v1/modules/{name}/activate?accept_loss=true");
+    post(&target, json!({"version": version}))
 }
 
 fn post(target: &str, body: Value) -> Request {

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::access::{by, policy};
 use super::{
-    Modules as _, SOON, activate, assert_refused, command, item, post, put, serving, tally,
-    transaction, two_shards,
+    Modules as _, SOON, activate_with_loss, assert_refused, command, item, post, put, serving,
+    tally, transaction, two_shards,
 };
 use crate::cases::Fixture;
 
@@ -63,7 +63,7 @@ fn a_deployment_changes_the_form_and_warns_if_it_exposes_the_state() {
     assert_shown(json!({"id": "a", "principal": null, "roles": [], "claims": {}}));
     site.deploy("tally", &tally("tally", "t.present = () => null;"));
     assert_shown(Value::Null);
-    let warnings = site.ok(&activate("tally", 1))["warnings"].to_string();
+    let warnings = site.ok(&activate_with_loss("tally", 1))["warnings"].to_string();
     assert!(warnings.contains("removes the `present`"), "{warnings}");
     assert_shown(json!({"total": 5}));
 }

@@ -192,10 +192,6 @@ fn a_module_that_does_not_load_or_has_the_wrong_form_is_refused_with_the_cause()
             "await new Promise(() => {}); export default {api: 3};",
             "promise",
         ),
-        (
-            "export default {api: 3, description: String(Date.now())};",
-            "context.now",
-        ),
         ("export default {api: 4};", "api: 3"),
     ];
     let changes = [

@@ -1,4 +1,4 @@
-//! What `api: 2` changes for replays and views. `cli/modules/libraries.rs` tests its globals.
+//! What the globals of `api: 2` and `api: 3` change for replays and views. `cli/modules/libraries.rs` tests its globals.
 
 use harness::http::Request;
 use harness::postgres::Postgres;
@@ -6,14 +6,21 @@ use harness::receiver::Receiver;
 use harness::wait;
 use serde_json::json;
 
-use super::bills::{billing, bills, build_of, charge, on_both_stores, rows};
+use super::bills::{billing, bills, build_of, charge, in_store, on_both_stores, rows};
+use super::runtimes::import;
 use super::{
     Modules as _, SOON, assert_refused, fixture, patched, post, put, reasons, subscribe, two_shards,
 };
 use crate::cases::{Fixture, assert_problem};
 
-const SECOND: &str = "m.api = 2; Object.values(m.views).forEach((it) => it.keepsErased = true);
-    const charged = m.aggregates.bill.events.Charged;";
+const SECOND: &str = "const charged = m.aggregates.bill.events.Charged;";
+
+/// A node whose stored version of `bills.js` has `api: 1`, and has charged Zoe on the bill `a`.
+fn with_first_api(store: &str, statements: &str) -> Fixture {
+    let source = bills(&format!("{statements} m.api = 1;"));
+    let charged = ("bill/a", "Charged", json!({"person": "zoe", "amount": 1}));
+    Fixture::with(|setup| import(in_store(setup, store), "bills", &source, &[charged]))
+}
 
 #[test]
 fn readers_have_the_time_of_their_event() {
@@ -24,7 +31,7 @@ fn readers_have_the_time_of_their_event() {
         "clocks",
         "const row = (_, {id, time}) => ({id, ahead: Date.now() - time});
         const table = {key: 'id', columns: {id: 'text', ahead: 'integer'}};
-        export default {api: 2, views: {
+        export default {api: 3, views: {
           of_state: {...table, from: 'bill', row},
           of_events: {...table, scope: 'aggregate', on: {bill: {Charged: (_, meta, rows) => rows.put(row(_, meta))}}},
         }, publications: {
@@ -43,8 +50,7 @@ fn readers_have_the_time_of_their_event() {
 fn moving_up_is_checked_against_history() {
     let sorting =
         "m.aggregates.bill.events.Charged.evolve = () => ({order: [1, 2].sort(() => 1)});";
-    let site = billing("sqlite", sorting);
-    charge(&site, "a", "ada", 1);
+    let site = with_first_api("sqlite", sorting);
     let upcasting =
         "charged.version = 2; charged.upcast = {1: (it) => ({...it, amount: Date.now()})};";
     for (target, statements) in [("bills", sorting), ("bills?refold=true", upcasting)] {
@@ -76,7 +82,7 @@ fn json_columns_keep_the_order_of_their_keys_after_moving_up() {
           handled: {...table, scope: 'aggregate', on: {bill: {Charged: (data, {id}, rows) => rows.put({id, ...add(rows.get(id), data)})}}},
         };";
     on_both_stores(|store| {
-        let site = billing(store, views);
+        let site = with_first_api(store, views);
         let all_show = |people: &str| {
             for view in ["fields", "shaped", "handled"] {
                 let read = || {
@@ -87,10 +93,9 @@ fn json_columns_keep_the_order_of_their_keys_after_moving_up() {
                 assert!(shown.is_some(), "{view}: {}", read());
             }
         };
-        charge(&site, "a", "zoe", 1);
         charge(&site, "a", "ada", 1);
         all_show(r#"{"ada":1,"zoe":1}"#);
-        site.deploy("bills", &bills(&format!("{views} m.api = 2;")));
+        site.deploy("bills", &bills(views));
         all_show(r#"{"zoe":1,"ada":1}"#);
         charge(&site, "a", "eve", 1);
         all_show(r#"{"zoe":1,"ada":1,"eve":1}"#);
@@ -102,7 +107,7 @@ fn a_view_must_say_what_an_erasure_does_to_its_rows() {
     let site = billing("sqlite", "delete m.aggregates.person.erase;");
     let reader = |keys: &str| {
         format!(
-            "export default {{api: 2, views: {{names: {{key: 'id', columns: {{id: 'text'}}, \
+            "export default {{api: 3, views: {{names: {{key: 'id', columns: {{id: 'text'}}, \
              on: {{person: {{Named() {{}}}}}}, {keys}}}}}}};"
         )
     };
@@ -112,7 +117,10 @@ fn a_view_must_say_what_an_erasure_does_to_its_rows() {
     site.deploy("bills", &bills(""));
     site.deploy("names", &reader("onErased: {person() {}}"));
     site.deploy("names", &reader("scope: 'aggregate'"));
-    for request in [put("names", reader("")), put("bills", bills("m.api = 2;"))] {
+    for request in [
+        put("names", reader("")),
+        put("bills", bills("delete m.views.bill_totals.keepsErased;")),
+    ] {
         let refused = site.answer(&request);
         assert_problem(&refused, 422, "module-invalid");
         assert!(refused.text().contains("keepsErased"), "{}", refused.text());
@@ -148,7 +156,7 @@ fn a_newer_database_of_zones_rebuilds_the_views_that_can_read_it() {
 fn a_helper_that_only_reorders_keys_rebuilds_its_view() {
     let version = |pair: &str| {
         format!(
-            "m.api = 2; const pair = () => ({pair});
+            "const pair = () => ({pair});
             m.views = {{pairs: {{from: 'bill', key: 'id', columns: {{id: 'text', pair: 'json'}}, row: () => ({{pair: pair()}})}}}};"
         )
     };

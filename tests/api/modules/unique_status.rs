@@ -6,8 +6,8 @@ use harness::erasure::erase_request;
 use serde_json::{Value, json};
 
 use super::{
-    Modules as _, activate, assert_refused, command, documented, each, put, reasons, serving,
-    tally, two_shards,
+    Modules as _, activate_with_loss, assert_refused, command, documented, each, put, reasons,
+    serving, tally, two_shards,
 };
 use crate::cases::Fixture;
 
@@ -92,7 +92,7 @@ fn a_function_must_fit_the_newest_states_and_its_removal_warns() {
     let failed = site.answer(&command("tally/a", "Add", json!({"amount": -1})));
     assert_refused(&failed, 500, "module-failed", "`unique` of tally.total");
     assert_eq!(site.state("tally/a"), json!({"total": 14}));
-    let warnings = site.ok(&activate("tally", 1))["warnings"].to_string();
+    let warnings = site.ok(&activate_with_loss("tally", 1))["warnings"].to_string();
     assert!(warnings.contains("removes `unique.total`"), "{warnings}");
 }
 

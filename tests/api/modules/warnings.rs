@@ -23,12 +23,7 @@ fn a_change_that_no_check_can_judge_gets_a_warning() {
     // The active version, the candidate, the aggregate count, and the expected warning (empty for none).
     let table = [
         (field("note", "integer"), field("remark", "integer"), 1, ""),
-        (
-            kinds("'a', 'b'"),
-            kinds("'a', 'c'"),
-            1,
-            "the value `b` of `/kind`",
-        ),
+        (kinds("'a', 'b'"), kinds("'a', 'c'"), 1, ""),
         (
             kinds("'a'"),
             kinds("'a', 'c'") + &field("note", "integer"),

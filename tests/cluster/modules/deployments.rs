@@ -222,3 +222,32 @@ fn a_put_that_hung_at_a_stopped_node_does_not_revive_a_withdrawn_version() {
     cluster.store_at(1, &second);
     assert_decided_by(&cluster, 3, "tally", 2);
 }
+
+#[test]
+fn new_source_waits_until_every_member_knows_its_runtime() {
+    if harness::build::lacks_failpoints("a deployment behind the format gate") {
+        return;
+    }
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    let upgraded = cluster.setups[2].clone();
+    cluster.setups[2] =
+        (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(11-11)");
+    cluster.start_all();
+    cluster.wait_settled();
+    let source = tally("tally", 1, "");
+    let refused = cluster.send_once(1, &put("tally", &source));
+    assert_eq!(refused.status, 503, "{}", refused.text());
+    assert!(
+        refused.text().contains("upgrade the other members"),
+        "{}",
+        refused.text()
+    );
+
+    cluster.stop(3);
+    cluster.setups[2] = upgraded;
+    cluster.start(3);
+    cluster.wait_settled();
+    assert_eq!(deploy(&cluster, 1, "tally", &source)["version"], 1);
+    assert_decided_by(&cluster, 3, "tally", 1);
+}

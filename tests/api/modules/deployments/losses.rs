@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{assert_refused, wait_for_total, without_sample};
-use crate::modules::{Modules as _, activate, each, post, put, serving, tally};
+use crate::modules::{Modules as _, activate, activate_with_loss, each, post, put, serving, tally};
 
 /// `Added` has an optional field that only the view reads.
 const DISCOUNT: &str = "for (const it of [t.commands.Add, t.events.Added]) it.schema.properties.discount = integer;
@@ -154,12 +154,113 @@ fn an_edit_of_an_upcaster_keeps_the_fields_that_it_passed_on() {
 }
 
 #[test]
-fn a_rollback_names_the_fields_that_it_cannot_read() {
+fn a_rollback_that_cannot_read_a_stored_field_needs_accept_loss() {
     let site = serving(&["tally"]);
     site.deploy("tally", &tally("tally", DISCOUNT));
     site.run("tally/a", "Add", json!({"amount": 100, "discount": 30}));
+    assert_refused(
+        &site,
+        &activate("tally", 1),
+        "schema-changed",
+        "--accept-loss",
+    );
     assert_warns(
-        &site.ok(&activate("tally", 1)),
+        &site.ok(&activate_with_loss("tally", 1)),
         "cannot read the field `/discount` in the event `Added`",
     );
+}
+
+#[test]
+fn a_rollback_that_cannot_read_a_field_of_a_pending_command_needs_accept_loss() {
+    let site = serving(&[]);
+    let schema = |fields: &str| {
+        tally(
+            "tally",
+            &format!("t.commands.Add.schema = {{properties: {{{fields}}}}};"),
+        )
+    };
+    site.deploy("tally", &schema("amount: integer"));
+    site.deploy("tally", &schema("amount: integer, fee: integer"));
+    site.run("tally/a", "Add?delay=1h", json!({"amount": 5, "fee": 1}));
+    assert_refused(&site, &activate("tally", 1), "pending-command", "`/fee`");
+    site.ok(&activate_with_loss("tally", 1));
+}
+
+#[test]
+fn a_listed_value_stays_while_a_stored_event_has_it() {
+    let site = without_sample();
+    let cases = [
+        ("{enum: ['open', LOCKED]}", json!("open"), json!("locked")),
+        (
+            "{anyOf: [{const: 'open'}, {const: LOCKED}, {type: 'null'}]}",
+            json!(null),
+            json!("locked"),
+        ),
+        (
+            "{type: 'array', items: {type: 'string', enum: ['open', LOCKED]}}",
+            json!(["open"]),
+            json!(["open", "locked"]),
+        ),
+        (
+            "{type: 'object', propertyNames: {enum: ['open', LOCKED]}, additionalProperties: integer}",
+            json!({"open": 1}),
+            json!({"locked": 1}),
+        ),
+    ];
+    for (index, (schema, kept, renamed)) in cases.into_iter().enumerate() {
+        let name = &format!("door{index}");
+        let version = |word: &str| {
+            let schema = schema.replace("LOCKED", word);
+            let both = "for (const it of [t.commands.Add, t.events.Added])";
+            tally(
+                name,
+                &format!("{both} it.schema.properties.mode = {schema};"),
+            )
+        };
+        let store = |mode| {
+            site.run(
+                &format!("{name}/a"),
+                "Add",
+                json!({"amount": 1, "mode": mode}),
+            )
+        };
+        site.deploy(name, &version("'locked'"));
+        store(kept);
+        site.deploy(&format!("{name}?dry_run=true"), &version("'shut'"));
+
+        store(renamed);
+        assert_refused(
+            &site,
+            &put(name, version("'shut'")),
+            "schema-changed",
+            "locked",
+        );
+        site.deploy(&format!("{name}?accept_loss=true"), &version("'shut'"));
+    }
+}
+
+/// From one of its releases to another, zod begins to list the keys of `z.record(z.enum(...))` as required.
+#[test]
+fn a_field_may_become_required_if_the_stored_events_have_it() {
+    let site = without_sample();
+    let version = |required: &str| {
+        let sizes =
+            format!("{{type: 'object', additionalProperties: integer, required: [{required}]}}");
+        let both = "for (const it of [t.commands.Add, t.events.Added])";
+        tally(
+            "tally",
+            &format!("{both} it.schema.properties.sizes = {sizes};"),
+        )
+    };
+    site.deploy("tally", &version(""));
+    site.run(
+        "tally/a",
+        "Add",
+        json!({"amount": 1, "sizes": {"s": 1, "m": 2}}),
+    );
+    for query in ["", "?accept_loss=true"] {
+        let wider = put(&format!("tally{query}"), version("'s', 'm', 'l'"));
+        assert_refused(&site, &wider, "schema-changed", "`/sizes/l` is missing");
+    }
+    site.deploy("tally", &version("'s', 'm'"));
 }

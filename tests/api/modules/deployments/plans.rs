@@ -147,3 +147,21 @@ fn a_plan_names_the_modules_that_send_a_changed_transaction() {
     );
     assert!(!warnings.contains("this version removes"), "{warnings}");
 }
+
+#[test]
+fn refold_rebuilds_the_views_that_its_refusal_has_named() {
+    let site = serving(&[]);
+    let views = "m.aggregates.other = {...t, events: {...t.events, Added: {...t.events.Added, evolve: it => it}}};
+        const of = (from) => ({from, columns: {total: 'integer'}});
+        m.views = {changed: of('tally'), first: of('other'), second: of('other'), third: of('other')};";
+    site.deploy("tally", &with_helpers("tally", views));
+    site.add("tally/a", 1);
+    site.add("other/a", 1);
+    let edited = with_helpers("tally", &[views, NEGATED].concat());
+    let refused = site.answer(&put("tally", &*edited)).json();
+    assert_eq!(each(&refused["plan"]["views"], "name"), json!(["changed"]));
+    let deployed = site.deploy("tally?refold=true", &edited);
+    assert_eq!(deployed["plan"], refused["plan"]);
+    assert_eq!(finished_check(&site, "tally")["views"], json!([]));
+    super::wait_for_total(&site, "changed/a", -1);
+}

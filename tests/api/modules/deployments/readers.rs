@@ -69,7 +69,7 @@ impl Firm {
     /// The warnings of a dry run.
     #[track_caller]
     fn warnings(&self, statements: &str) -> Vec<String> {
-        let answer = self.deploy("dry_run=true&refold=true", statements);
+        let answer = self.deploy("dry_run=true&refold=true&accept_loss=true", statements);
         assert_eq!(answer.status, 200, "{}", answer.text());
         warnings(&answer.json())
     }

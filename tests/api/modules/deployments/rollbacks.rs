@@ -14,7 +14,9 @@ use super::{
 };
 use crate::cases::assert_problem;
 use crate::modules::refusals::RAISE_ADDED;
-use crate::modules::{Modules as _, activate, command, put, reasons, serving, tally};
+use crate::modules::{
+    Modules as _, activate, activate_with_loss, command, put, reasons, serving, tally,
+};
 
 const CLEAR: &str = "t.events.Cleared = {evolve: () => ({total: 0})}; t.commands.Clear = {decide: () => [{type: 'Cleared'}]};";
 
@@ -217,7 +219,7 @@ fn what_a_withdrawn_version_has_stored_still_counts() {
             "Add",
             json!({"amount": 1, "x": value}),
         );
-        site.ok(&activate(name, 1));
+        site.ok(&activate_with_loss(name, 1));
         assert_refused(&site, &put(name, with(&misfit)), "schema-changed", "`/x`");
         site.deploy(name, &with(&format!("{withdrawn} /* corrected */")));
     }

@@ -192,11 +192,12 @@ fn a_decoded_cloud_event_is_identified_by_its_source_and_id() {
 }
 
 #[test]
-fn a_deployment_warns_of_an_inbox_that_loses_decode() {
+fn a_deployment_is_refused_for_an_inbox_that_loses_decode() {
     let site = configured(1, 1, "").serving();
     site.deploy(&MODULE.replace("plain: {", "plain: { decode: () => undefined,"));
     let request = Request::new("PUT", "/v1/modules/bank").header("Content-Type", "text/javascript");
-    let answer = site.any_node().send(&request.body(MODULE)).text();
-    let warning = "the inbox `plain` loses its `decode`";
-    assert!(answer.contains(warning), "{answer}");
+    let answer = site.any_node().send(&request.body(MODULE));
+    assert_eq!(answer.status, 409, "{}", answer.text());
+    let reason = "the inbox `plain` loses its `decode`";
+    assert!(answer.text().contains(reason), "{}", answer.text());
 }
