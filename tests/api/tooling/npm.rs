@@ -35,7 +35,7 @@ fn the_tests_of_the_sdk_pass() {
 }
 
 #[test]
-fn a_story_gives_the_same_in_the_world_of_the_sdk_and_on_a_node() {
+fn a_story_and_planted_slips_give_the_same_in_the_sdk_and_on_a_node() {
     if has_sdk_tools("the SDK's world against a node") {
         let node = harness::node::binary();
         run(script("sdk").arg("parity").env("PHALANX", node));

@@ -42,11 +42,30 @@ async function serve(t: TestContext, provider: Provider): Promise<number> {
   return (server.address() as AddressInfo).port;
 }
 
+const nodeDirectory = () => mkdtempSync(join(tmpdir(), "phalanx-parity-"));
+
+/** Runs `dev` or `serve` until the test ends, and then removes its directory. Returns the node's URL. */
+export async function spawnNode(t: TestContext, binary: string, args: string[], cwd = nodeDirectory()): Promise<string> {
+  const isDevelopment = args[0] === "dev";
+  const env = { ...process.env, ...(!isDevelopment && { PHALANX__HTTP__LISTEN: "127.0.0.1:0", PHALANX__CLUSTER__LISTEN: "127.0.0.1:0" }) };
+  const child = spawn(binary, args, { cwd, env, stdio: ["ignore", "pipe", "pipe"] });
+  const exited = once(child, "exit");
+  t.after(async () => {
+    child.kill("SIGKILL");
+    await exited;
+    rmSync(cwd, { recursive: true });
+  });
+  let output = "";
+  for (const stream of [child.stdout, child.stderr]) stream.on("data", (chunk) => (output += chunk));
+  const started = isDevelopment ? /(http:\/\/[\d.:]+).*is active/s : /listening on (http:\/\/[\d.:]+)/;
+  return eventually(() => started.exec(output)?.[1] ?? assert.fail(output));
+}
+
 /** Retries a request until it has an outcome, and returns the response body. POSTs if `body` is given. */
 export type Ask = (path: string, body?: object | string, headers?: Record<string, string>) => Promise<any>;
 
 export async function startNode(t: TestContext, binary: string, provider: Provider): Promise<Ask> {
-  const cwd = mkdtempSync(join(tmpdir(), "phalanx-parity-"));
+  const cwd = nodeDirectory();
   const endpoint = `[endpoints.payments]\nurl = "http://127.0.0.1:${await serve(t, provider)}"\n`;
   const stock = '[inboxes.stock]\nsignature = "shopify"\nsecret_files = ["provider.key"]\n';
   writeFileSync(join(cwd, "dev.toml"), `${endpoint}${stock}[inboxes.provider]\nsignature = "stripe"\nsecret_files = ["provider.key"]\n`);
@@ -55,16 +74,7 @@ export async function startNode(t: TestContext, binary: string, provider: Provid
   const token = execFileSync(binary, "token new --name clerk --role all --policy policy.toml".split(" "), { cwd }).toString().trim();
 
   const flags = "--listen 0 --config dev.toml --policy policy.toml".split(" ");
-  const child = spawn(binary, ["dev", resolve("test/club.ts"), ...flags], { cwd, stdio: ["ignore", "pipe", "inherit"] });
-  const exited = once(child, "exit");
-  t.after(async () => {
-    child.kill("SIGKILL");
-    await exited;
-    rmSync(cwd, { recursive: true });
-  });
-  let output = "";
-  child.stdout.on("data", (chunk) => (output += chunk));
-  const url = await eventually(() => /(http:\/\/[\d.:]+).*is active/s.exec(output)?.[1] ?? assert.fail(output));
+  const url = await spawnNode(t, binary, ["dev", resolve("test/club.ts"), ...flags], cwd);
   const env = { ...process.env, PHALANX_URL: url, PHALANX_TOKEN: token };
   for (const file of ["test/reports.ts", "test/parity/edges.ts", "test/parity/rentals.ts"]) execFileSync(binary, ["deploy", resolve(file)], { env });
   await eventually(() => execFileSync(binary, "subscriptions create post --publication letters --start start".split(" "), { env }));
