@@ -20,7 +20,7 @@ export default {
     payer: {
       initial: {},
       commands: { Start: { decide: () => [{ type: "Started" }] } },
-      events: { Started: { evolve: (state) => state, effects: () => [pay, { ...pay, timer: "again", at: 1 }] } },
+      events: { Started: { evolve: (state) => state, effects: () => [pay, { ...pay, timer: "again", at: 0 }] } },
     },
   },
   transactions: {

@@ -108,7 +108,7 @@ enum Verdict {
 #[derive(Debug, Clone)]
 pub struct ModuleCall {
     pub(crate) name: &'static str,
-    code: Arc<Code>,
+    pub(super) code: Arc<Code>,
     schema: Arc<VariantSchemas>,
     endpoint_name: &'static str,
     endpoint: Option<Arc<dyn Endpoint>>,

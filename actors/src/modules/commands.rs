@@ -11,6 +11,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::batches::Batched;
 use super::effects::{self, Effect};
+use super::module::Code;
 use super::request::{Invalid, NewEvent, Request, ScriptContext, ScriptError, read_reply};
 use super::revision::Revisions;
 use super::rules::{Scripted, read_object};
@@ -41,10 +42,20 @@ pub(crate) struct Command {
     name: String,
     body: Box<RawValue>,
     value: Value,
+    /// See [`trim`].
+    trims: bool,
     /// The engine call and its result, if the command was already validated and run as part of a batch.
     batched: Option<Box<(Attempt, Replied)>>,
     /// The engine's reply, if the command was decided in the call that decided its transaction.
     pub(super) decided: Option<Box<RawValue>>,
+}
+
+/// Lets a module's command lose the fields that its schema does not declare, which otherwise make it invalid. That is
+/// for a body which is already stored, or which was checked when code made it.
+pub(crate) fn trim(command: &mut AnyCommand) {
+    if let Some(command) = command.downcast_mut::<Command>() {
+        command.trims = true;
+    }
 }
 
 /// The effects and next state of a [`Decision`].
@@ -143,6 +154,7 @@ impl Scripted {
             command: &command.name,
             body: &command.body,
             context,
+            trims: command.trims,
         }
     }
 
@@ -324,6 +336,10 @@ impl Scripted {
 }
 
 impl Decider for Scripted {
+    fn module_code(&self) -> Option<&Code> {
+        Some(&self.0.code)
+    }
+
     fn log_refusal(&self, failure: &Failure) {
         if failure.kind == FailureKind::ModuleFailed {
             self.0.code.script.log_refusal(&failure.detail);
@@ -344,6 +360,7 @@ impl Decider for Scripted {
             name: name.to_owned(),
             body,
             value,
+            trims: false,
             batched: None,
             decided: None,
         }))
@@ -352,10 +369,16 @@ impl Decider for Scripted {
     fn check_command(&self, command: &AnyCommand, is_due: bool) -> Result<(), Failure> {
         let command: &Command = command.downcast_ref().expect("`parse_command` made it");
         self.check_without_engine(command)?;
-        if self.0.commands.is_checked_without_engine(&command.name) {
+        if command.trims && self.0.commands.is_checked_without_engine(&command.name) {
             return Ok(());
         }
-        let checked = self.check("commands", &command.name, &command.body, is_due)?;
+        let checked = self.check(
+            "commands",
+            &command.name,
+            &command.body,
+            is_due,
+            command.trims,
+        )?;
         checked
             .invalid
             .map_or(Ok(()), |invalid| Err(malformed(invalid.into())))

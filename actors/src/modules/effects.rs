@@ -2,6 +2,8 @@
 
 use serde::Deserialize;
 
+use super::module::Code;
+use super::request::ScriptError;
 use crate::api::aggregate::Context;
 use crate::api::effects::calls::is_call_name;
 use crate::api::effects::claims::{self, Claim, ClaimCommand};
@@ -277,6 +279,7 @@ pub(super) fn failure(error: &EffectError) -> Failure {
 /// is true.
 pub(crate) fn check_targets(
     types: &TypeRegistry,
+    maker: Option<&Code>,
     source: &StreamName,
     effects: Declared,
     is_checked: impl Fn(usize, &str) -> bool,
@@ -306,6 +309,13 @@ pub(crate) fn check_targets(
         } else if delivery.command.transaction().is_none() && !is_checked(index, kind) {
             let checked = types.check_command(kind, name, body.as_bytes(), true);
             checked.map_err(|it| explain(command(name, kind), it))?;
+        }
+        if let Some(maker) = maker {
+            let checked = maker.check_made(types, kind, &delivery.command);
+            checked.map_err(|error| match error {
+                ScriptError::Failed { detail, .. } => failure(&EffectError::Module(detail)),
+                ScriptError::Unavailable(_) => error.into(),
+            })?;
         }
         for reply in delivery.replies() {
             let kind = source.aggregate_type();

@@ -16,7 +16,8 @@ use super::request::{Request, ScriptError, Sent};
 use crate::api::inbox::{Attributes, Commands, Headers, Record};
 use crate::api::names::StreamName;
 use crate::format::variant::{self, Mismatch, brief};
-use crate::runtime::inboxes::{InboxDefinition, Mapping, MappingError, RecordId};
+use crate::runtime::inboxes::{InboxCommand, InboxDefinition, Mapping, MappingError, RecordId};
+use crate::runtime::types::TypeRegistry;
 
 #[derive(Debug)]
 pub(crate) struct InboxCode {
@@ -148,6 +149,19 @@ impl InboxCode {
             Some(values) => RecordId::Event(read_attributes(values)?),
             None => RecordId::Plain(id),
         }))
+    }
+
+    /// Checks a command that `map` has made for another module.
+    pub(crate) fn check_made(
+        &self,
+        types: &TypeRegistry,
+        sent: &InboxCommand,
+    ) -> Result<(), MappingError> {
+        let checked = (self.code).check_made(types, sent.target.aggregate_type(), &sent.command);
+        checked.map_err(|error| match error {
+            ScriptError::Failed { detail, .. } => self.mistake(&detail),
+            ScriptError::Unavailable(reason) => MappingError::Unavailable(reason),
+        })
     }
 
     /// The error for a result of `map` that the node refuses.

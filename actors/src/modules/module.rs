@@ -77,7 +77,7 @@ impl Activation {
 
 /// Data shared by a module's types, views and other parts.
 #[derive(Debug)]
-pub(super) struct Code {
+pub(crate) struct Code {
     pub(super) name: String,
     pub(super) version: u64,
     /// The module's version history. It determines whether a snapshot written by another version is usable.

@@ -1,6 +1,7 @@
 //! The interface to a module's code, and the requests that `crates/engine/runtime/main.js` answers.
 
 use std::fmt::Debug;
+use std::ops::Not;
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -141,6 +142,9 @@ pub(super) enum Request<'a> {
         command: &'a str,
         body: &'a RawValue,
         context: &'a ScriptContext<'a>,
+        /// Whether the body's undeclared fields are dropped, and not refused.
+        #[serde(skip_serializing_if = "Not::not")]
+        trims: bool,
     },
     Cached {
         token: u64,
@@ -183,6 +187,7 @@ pub(super) enum Request<'a> {
         context: &'a TransactionContext<'a>,
         #[serde(skip_serializing_if = "Option::is_none")]
         targets: Option<Vec<&'a Target>>,
+        trims: bool,
     },
     /// Runs an inbox's mapping. `json` is sent as a string, so that no number in it is rounded.
     Receive {
@@ -218,6 +223,12 @@ pub(super) enum Request<'a> {
         /// The time that the clock shows while the schema validates `data`, in epoch milliseconds. `None` unless
         /// `data` is a command that is due to run now.
         now: Option<i64>,
+        trims: bool,
+    },
+    /// Looks for an undeclared field in a body that another module has made.
+    Made {
+        r#type: &'a str,
+        command: &'a JsonCommand,
     },
     /// Validates the input of an outgoing call.
     Input {

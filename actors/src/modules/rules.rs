@@ -110,6 +110,7 @@ impl Scripted {
         name: &str,
         data: &RawValue,
         has_clock: bool,
+        trims: bool,
     ) -> Result<Checked, ScriptError> {
         Request::Check {
             r#type: self.0.name,
@@ -117,6 +118,7 @@ impl Scripted {
             name,
             data,
             now: has_clock.then(|| Timestamp::now().as_millisecond()),
+            trims,
         }
         .send(&*self.0.code.script)
     }
@@ -407,7 +409,7 @@ impl Rules for Scripted {
         let value = read_object(data.get().as_bytes()).map_err(malformed)?;
         self.0.events.check(name, &value).map_err(malformed)?;
         // Call the engine even without a Standard Schema, so that the data is serialized the way JavaScript does it.
-        let Checked { invalid, data } = self.check("events", name, data, true)?;
+        let Checked { invalid, data } = self.check("events", name, data, true, true)?;
         match (invalid, data) {
             (None, Some(data)) => Ok(DynEvent::new(Event {
                 name: self.static_name(name),

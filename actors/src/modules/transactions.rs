@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::batches::Batched;
-use super::commands::{Command, LARGE_STATE_BYTES};
+use super::commands::{Command, LARGE_STATE_BYTES, trim};
 use super::manifest::TransactionManifest;
 use super::module::{Code, InvalidModule, VariantSchemas, check_rejections, describe_variants};
 use super::names::intern;
@@ -32,7 +32,7 @@ const OWN_STEP: usize = 1;
 
 #[derive(Debug)]
 pub(crate) struct TransactionCode {
-    code: Arc<Code>,
+    pub(super) code: Arc<Code>,
     pub(crate) description: TransactionDescription,
     body: VariantSchemas,
     rejections: VariantSchemas,
@@ -83,6 +83,8 @@ struct Body {
     json: Box<RawValue>,
     /// How it violates a plain JSON Schema.
     violation: Option<Mismatch>,
+    /// Whether its undeclared fields are dropped, and not refused.
+    trims: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -121,7 +123,7 @@ impl TransactionCode {
         body: &[u8],
         layout: &Layout,
     ) -> Result<Prepared, InvalidTransaction> {
-        let body = self.read_body(body)?;
+        let body = self.read_body(body, false)?;
         let named = self.participants_request(&body).send(&*self.code.script);
         self.prepared(types, body, named, layout)
     }
@@ -133,8 +135,9 @@ impl TransactionCode {
         body: &[u8],
         layout: &Layout,
         revisions: &Revisions,
+        trims: bool,
     ) -> Result<Prepared, InvalidTransaction> {
-        let (body, script) = (self.read_body(body)?, &*self.code.script);
+        let (body, script) = (self.read_body(body, trims)?, &*self.code.script);
         let request = self.participants_request(&body);
         let input = request.text().map_err(Failure::from)?;
         let named = match self.code.batches.call(script, revisions, input, None).await {
@@ -144,12 +147,13 @@ impl TransactionCode {
         self.prepared(types, body, named, layout)
     }
 
-    fn read_body(&self, body: &[u8]) -> Result<Body, Failure> {
+    fn read_body(&self, body: &[u8], trims: bool) -> Result<Body, Failure> {
         let value = read_object(body).map_err(malformed)?;
         Ok(Body {
             violation: self.body.check(self.description.name, &value).err(),
             json: serde_json::from_slice(&variant::as_utf8(body))
                 .map_err(|error| members::malformed("", error.to_string()))?,
+            trims,
         })
     }
 
@@ -168,6 +172,7 @@ impl TransactionCode {
         Body {
             json: body,
             violation,
+            trims,
         }: Body,
         named: Result<Named, ScriptError>,
         layout: &Layout,
@@ -190,7 +195,8 @@ impl TransactionCode {
         }
         let (streams, participants) = self.resolve(types, named.participants, layout)?;
         let this = Arc::clone(self);
-        let decide: Decide = Box::new(move |tx: &mut Tx<'_>| this.decide(tx, &participants, &body));
+        let decide: Decide =
+            Box::new(move |tx: &mut Tx<'_>| this.decide(tx, &participants, &body, trims));
         Ok(Prepared::new(streams, Ok(decide)))
     }
 
@@ -227,9 +233,10 @@ impl TransactionCode {
         tx: &mut Tx<'_>,
         participants: &[Participant],
         body: &RawValue,
+        trims: bool,
     ) -> Result<(), Abort<Box<Answer>>> {
         let decided = self
-            .call_decide(tx, participants, body)
+            .call_decide(tx, participants, body, trims)
             .map_err(|it| tx.fail(it))?;
         if let Some(rejection) = decided.rejection {
             return Err(Abort(Some(Box::new(self.answer(rejection)))));
@@ -242,6 +249,11 @@ impl TransactionCode {
             let JsonCommand { name, body } = &sent.command;
             let checked = kind.check_schema(name, body.as_bytes());
             let mut parsed = checked.and_then(|()| kind.rules.parse_command(name, body.as_bytes()));
+            if let Ok(command) = &mut parsed
+                && self.code.makes_loose_bodies()
+            {
+                trim(command);
+            }
             let command = parsed
                 .as_mut()
                 .ok()
@@ -259,6 +271,7 @@ impl TransactionCode {
         tx: &Tx<'_>,
         participants: &[Participant],
         body: &RawValue,
+        trims: bool,
     ) -> Result<Decided, Failure> {
         let members = tx.members();
         let states = participants.iter().map(|it| members.state_json(it.index));
@@ -280,6 +293,7 @@ impl TransactionCode {
                 context: &context,
                 targets: decides_commands
                     .then(|| participants.iter().map(|it| &it.target).collect()),
+                trims,
             };
             request.send::<Decided>(&*self.code.script)
         };

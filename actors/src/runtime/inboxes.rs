@@ -19,6 +19,8 @@ use crate::format::variant::{self, Mismatch};
 use crate::modules::InboxCode;
 use crate::replay::fold::guarded;
 
+/// Starts the idempotency key of each mapped command.
+pub(crate) const KEY_PREFIX: &str = "inbox ";
 /// The claim namespace for signed request bodies.
 const SIGNATURES: &str = "_inbox_signature";
 /// The namespace of the `Claim` aggregates that record which aggregate stores a transaction's idempotency key.
@@ -358,6 +360,21 @@ impl InboxDefinition {
         })
     }
 
+    /// Checks that a module's mapping has given the command no field that its receiver would drop.
+    ///
+    /// # Errors
+    /// [`MappingError::Module`] or [`MappingError::Unavailable`].
+    pub fn check_body(
+        &self,
+        types: &TypeRegistry,
+        sent: &InboxCommand,
+    ) -> Result<(), MappingError> {
+        match &self.mapping {
+            Mapping::Module(code) => code.check_made(types, sent),
+            Mapping::Typed { .. } | Mapping::Json(..) => Ok(()),
+        }
+    }
+
     /// Assigns idempotency keys. `event` is the digest of the event's source and id.
     fn keyed(&self, event: &str, commands: Commands) -> Result<Vec<InboxCommand>, MappingError> {
         match commands.mistake {
@@ -379,7 +396,7 @@ impl InboxDefinition {
         let keyed = list.map(|(target, command, retryable)| {
             let index = counts.entry(target.clone()).or_default();
             let suffix = command.transaction().map_or("", |_| " transaction");
-            let key = format!("inbox {} {event} {index}{suffix}", self.name);
+            let key = format!("{KEY_PREFIX}{} {event} {index}{suffix}", self.name);
             *index += 1;
             InboxCommand {
                 target,

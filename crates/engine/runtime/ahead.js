@@ -2,6 +2,7 @@
 // throws or is refused is left to the node's own call, so that failures are the same with and without this file.
 
 import { seal } from "./json.js";
+import { receiverOf } from "./made.js";
 import { certainMismatch, isStandard } from "./schema.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
@@ -9,32 +10,21 @@ import { certainMismatch, isStandard } from "./schema.js";
 /** @typedef {() => boolean} NextEvent Resets the CPU limit, and returns whether the call has time left. */
 
 /**
- * The definition of a command, if this module has it.
- * @param {Runner} runner
- * @param {string} type
- * @param {string} name
- * @returns {Record<string, any> | undefined}
- */
-function ownCommand({ module: { aggregates = {} } }, type, name) {
-  const commands = Object.hasOwn(aggregates, type) ? aggregates[type].commands : undefined;
-  return commands !== undefined && Object.hasOwn(commands, name) ? commands[name] : undefined;
-}
-
-/**
  * Sets `isChecked` on each effect whose command goes to one of this module's types and satisfies its Standard Schema.
+ * A current module has done that in `checkEffect`.
  * @param {Runner} runner
  * @param {string} ownType
  * @param {{action: Record<string, any>, isChecked?: boolean}[] | undefined} effects
  * @param {NextEvent} nextEvent
  */
 export function checkEffects(runner, ownType, effects, nextEvent) {
-  if (effects === undefined) return;
+  if (effects === undefined || runner.isCurrent) return;
   for (let at = 0; at < effects.length; at++) {
     const effect = /** @type {(typeof effects)[number]} */ (effects[at]);
     const delivery = effect.action.send ?? effect.action.timer;
     if (delivery === undefined) continue;
     const { type = ownType, command } = delivery;
-    const schema = ownCommand(runner, type, command.name)?.schema;
+    const schema = receiverOf(runner.module, { type, command })?.schema;
     if (!isStandard(schema)) continue;
     if (!nextEvent()) return;
     runner.enter(type, command.name, "schema");
@@ -61,11 +51,11 @@ export function decideCommands(runner, commands, targets, states, { now, princip
   for (const { type, id, command } of commands) {
     const at = targets.findIndex((it) => it.type === type && it.id === id);
     const sequence = sequences[at];
-    if (sequence === undefined || ownCommand(runner, type, command.name) === undefined || !nextEvent()) break;
+    if (sequence === undefined || receiverOf(runner.module, { type, command }) === undefined || !nextEvent()) break;
     let decision;
     try {
       const context = { id, sequence, now, principal, occurredAt };
-      decision = runner.decide(type, seal(states[at], "the state"), command.name, JSON.parse(command.body), context);
+      decision = runner.decide(type, seal(states[at], "the state"), command.name, JSON.parse(command.body), context, !runner.isCurrent);
     } catch {
       break;
     }

@@ -1,9 +1,10 @@
-// Turns bare fields, such as `{title: z.string()}`, into the Standard Schema of an object. It behaves like `z.object`,
-// but its fields may come from any library.
+// Turns bare fields, such as `{title: z.string()}`, into the Standard Schema of an object. With zod's fields it is exactly
+// `z.object`, which a module need not have bundled. Its fields may also come from other libraries.
 
 import { ContractError, isPlain, kindOf } from "./json.js";
 import { Mistakes } from "./mistakes.js";
 import { isStandard, jsonSchemaOf, validate } from "./schema.js";
+import { RUNTIME } from "./version.js";
 
 /** @typedef {"input" | "output"} Side */
 /** @typedef {[name: string, schema: any][]} Fields */
@@ -12,7 +13,15 @@ import { isStandard, jsonSchemaOf, validate } from "./schema.js";
  * The fields of each result of `objectSchema`.
  * @type {WeakMap<object, Fields>}
  */
-const fieldsOf = new WeakMap();
+const bareFields = new WeakMap();
+
+/**
+ * The fields of a schema, if it was written as bare fields.
+ * @param {any} schema
+ */
+export function fieldsOf(schema) {
+  return bareFields.get(schema);
+}
 
 /**
  * Whether a schema is written as bare fields. `undefined` does not count against that, because `strict.js` names it.
@@ -37,7 +46,7 @@ export function objectSchema(bare, path) {
       jsonSchema: { input: () => describeObject(fields, "input", path), output: () => describeObject(fields, "output", path) },
     },
   };
-  fieldsOf.set(schema, fields);
+  bareFields.set(schema, fields);
   return schema;
 }
 
@@ -47,7 +56,7 @@ export function objectSchema(bare, path) {
  * @param {any} other
  */
 export function isSameSchema(one, other) {
-  const [ours, theirs] = [fieldsOf.get(one), fieldsOf.get(other)];
+  const [ours, theirs] = [fieldsOf(one), fieldsOf(other)];
   if (ours === undefined || theirs === undefined) return one === other;
   return ours.length === theirs.length && ours.every(([name, schema], at) => name === theirs[at]?.[0] && schema === theirs[at][1]);
 }
@@ -57,7 +66,7 @@ export function isSameSchema(one, other) {
  * @param {unknown} schema
  * @returns {{value: unknown} | undefined}
  */
-function ofMissing(schema) {
+export function ofMissing(schema) {
   try {
     const result = validate(schema, undefined);
     return result.invalid ? undefined : result;
@@ -73,15 +82,39 @@ function ofMissing(schema) {
  */
 function validateFields(fields, value) {
   if (typeof value !== "object" || value === null || Array.isArray(value)) return { issues: [{ message: `expected an object, but got ${kindOf(value)}` }] };
-  const kept = [];
+  /** @type {Record<string, unknown>} */
+  const kept = {};
   const issues = [];
-  for (const [name, schema] of fields) {
-    const result = schema["~standard"].validate(Object.hasOwn(value, name) ? value[name] : undefined);
+  for (let at = 0; at < fields.length; at++) {
+    const { 0: name, 1: schema } = /** @type {Fields[number]} */ (fields[at]);
+    const isPresent = Object.hasOwn(value, name);
+    const result = isPresent ? schema["~standard"].validate(value[name]) : validateMissing(schema);
     if (result instanceof Promise) return result;
     if (result.issues) issues.push({ message: result.issues[0]?.message, path: [name, ...(result.issues[0]?.path ?? [])] });
-    else if (result.value !== undefined) kept.push([name, result.value]);
+    else if (result.value !== undefined || (isPresent && RUNTIME >= 2)) kept[name] = result.value;
   }
-  return issues.length > 0 ? { issues } : { value: Object.fromEntries(kept) };
+  return issues.length > 0 ? { issues } : { value: kept };
+}
+
+/**
+ * Whether a field follows the rules of `z.object` from this minor version of zod 4 on.
+ * @type {(schema: any, minor: number) => boolean}
+ */
+function isZodFrom({ _zod }, minor) {
+  return RUNTIME >= 2 && _zod !== undefined && (_zod.version.major > 4 || _zod.version.minor >= minor);
+}
+
+/**
+ * `z.object` tells a missing field from `undefined`. `optin` and `optout` say whether its input and output may lack one.
+ * @param {any} schema
+ */
+function validateMissing(schema) {
+  const { optin, optout } = isZodFrom(schema, 3) ? schema._zod : {};
+  if (optin === "optional" && optout === "optional" && isZodFrom(schema, 5)) return {};
+  const result = schema["~standard"].validate(undefined);
+  if (result instanceof Promise) return result;
+  if (optin === undefined && isZodFrom(schema, 4)) return result.issues ? result : { issues: [{ message: "the field is required" }] };
+  return result.issues && optout === "optional" ? {} : result;
 }
 
 /**
@@ -107,12 +140,24 @@ function describeObject(fields, side, path) {
 
 /**
  * A field with a default may be missing from the input, but is always in the output.
- * @param {unknown} schema
+ * @param {any} schema
  * @param {Side} side
  */
 function isRequired(schema, side) {
+  if (isZodFrom(schema, 0)) return (side === "input" ? declaredInput(schema)._zod.optin : schema._zod.optout) === undefined;
   const missing = ofMissing(schema);
   return missing === undefined || (side === "output" && missing.value !== undefined);
+}
+
+/**
+ * `catch` and `preprocess` take a missing field, but zod describes the schema inside them.
+ * @param {any} schema
+ * @returns {any}
+ */
+function declaredInput(schema) {
+  const { def } = schema._zod;
+  const inner = def.type === "catch" ? def.innerType : def.in?._zod.def.type === "transform" && def.out;
+  return inner && isZodFrom(schema, 5) ? declaredInput(inner) : schema;
 }
 
 /**

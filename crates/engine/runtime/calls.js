@@ -1,5 +1,6 @@
 // Runs the `request` and `response` functions of a module's calls to other services, and validates what they return.
 
+import { ownCopy } from "./bodies.js";
 import { withClock } from "./clock.js";
 import { ContractError, fields, isPlain, kindOf, parseExactly, seal, sealObject, text } from "./json.js";
 import { conform } from "./schema.js";
@@ -69,7 +70,7 @@ export function readResponse(call, body, reply, time = 0) {
  * @param {unknown} body
  */
 function inputAt(time, call, body) {
-  return withClock(time, () => conform(call.schema, body, "the input"));
+  return withClock(time, () => ownCopy(conform(call.schema, body, "the input")));
 }
 
 /** @param {string} value */

@@ -3,7 +3,8 @@
 import { resolve } from "./declared.js";
 import { ContractError, isPlain } from "./json.js";
 import { Mistakes, suggestion } from "./mistakes.js";
-import { isStandard, jsonSchemaOf } from "./schema.js";
+import { isStandard, jsonSchemaOf, validate } from "./schema.js";
+import { RUNTIME } from "./version.js";
 
 /**
  * A field of a state. `types` has its JSON types other than null, or `any`.
@@ -44,13 +45,27 @@ function stateFields(aggregate, type) {
   const fields = new Map();
   for (const [name, schema] of Object.entries(object.properties)) {
     const types = [...new Set(typesOf(root, schema, []))];
-    const isPresent = (Array.isArray(object.required) && object.required.includes(name)) || (isStandard(aggregate.state) && schema.default !== undefined);
+    const isPresent = (Array.isArray(object.required) && object.required.includes(name)) || (isStandard(aggregate.state) && schema.default !== undefined && supplies(aggregate, name));
     // A plain schema often has no `required`, and leaves it to `initial` to say which fields a state has.
     const isInitial = !isStandard(aggregate.state) && (aggregate.initial?.[name] ?? null) !== null;
     const isNullable = !(isPresent || isInitial) || types.includes("null") || types.includes("any");
     fields.set(name, { types: types.filter((it) => it !== "null"), isNullable });
   }
   return { fields, isOpen: Boolean(object.additionalProperties || object.patternProperties || object.allOf || object.anyOf || object.oneOf) };
+}
+
+/**
+ * Whether the `state` schema fills in a missing field. `default` in its JSON Schema is only an annotation, but runtime 1
+ * derived its columns from that.
+ * @type {(aggregate: Record<string, any>, name: string) => boolean}
+ */
+function supplies({ state, initial }, name) {
+  if (RUNTIME < 2) return true;
+  const others = Object.fromEntries(Object.entries(initial ?? {}).filter(([key]) => key !== name));
+  return [{}, others].some((without) => {
+    const result = validate(state, without);
+    return !result.invalid && result.value?.[name] !== undefined;
+  });
 }
 
 /**

@@ -1,5 +1,5 @@
 // Detects an event's schema that converts its data at every pass, such as from euros to cents. If a command shares
-// that schema, its body is converted twice before it is stored. Also finds the fields that a schema drops.
+// that schema, its body is converted twice before it is stored.
 
 import { isPlain } from "./json.js";
 import { validate } from "./schema.js";
@@ -49,22 +49,6 @@ function difference(a, b) {
   if (!(isPlain(a) && isPlain(b)) && !(Array.isArray(a) && Array.isArray(b))) return "";
   for (const key of Object.keys({ ...a, ...b })) {
     const found = difference(Reflect.get(a, key), Reflect.get(b, key));
-    if (found !== undefined) return `/${key}${found}`;
-  }
-  return undefined;
-}
-
-/**
- * The JSON pointer of the first field, at any depth, that `before` has and `after` lacks.
- * @param {any} before
- * @param {any} after
- * @returns {string | undefined}
- */
-export function lostField(before, after) {
-  if (before === after || (!(isPlain(before) && isPlain(after)) && !(Array.isArray(before) && Array.isArray(after)))) return undefined;
-  for (const [key, value] of Object.entries(before)) {
-    if (value === undefined) continue;
-    const found = Object.hasOwn(after, key) ? lostField(value, Reflect.get(after, key)) : "";
     if (found !== undefined) return `/${key}${found}`;
   }
   return undefined;

@@ -1,7 +1,6 @@
-// Drops the fields of a value that a plain JSON Schema does not declare, as a zod object does. The result is validated
-// afterwards, outside the engine.
+// Finds and drops the fields of a value that a JSON Schema does not declare. It does not validate the value.
 
-import { ContractError, isPlain } from "./json.js";
+import { ContractError, isPlain, pointerTo } from "./json.js";
 
 /** An object keeps all its fields if its schema (`{}`, for example) has none of these keywords. */
 const OBJECT_KEYWORDS = ["type", "properties", "patternProperties", "additionalProperties", "unevaluatedProperties", "required", "dependentSchemas", "if"];
@@ -55,29 +54,64 @@ export function declaredPart(root, value, keepsUnlisted = false, schemas = [root
 }
 
 /**
- * The first field of an object that is required but missing, or that fails the partial validation of `fits`.
- * @param {object} root
- * @param {unknown} value
- * @returns {string | undefined}
+ * The JSON pointers of the fields, at any depth, that `before` has and `after` lacks.
+ * @param {any} before
+ * @param {any} after
+ * @returns {string[]}
  */
-export function unfitField(root, value) {
-  if (!isPlain(value)) return undefined;
-  const applied = applicable(root, root, value);
-  const missing = applied.flatMap((it) => it.required ?? []).find((key) => !Object.hasOwn(value, key));
-  return missing ?? Object.keys(value).find((key) => applied.flatMap((it) => children(it, key)).some((it) => !fits(root, it, value[key])));
+export function lostFields(before, after) {
+  /** @type {string[]} */
+  const lost = [];
+  if (before === after || !(Array.isArray(before) || isPlain(before))) return lost;
+  for (const key in before) {
+    const item = /** @type {any} */ (before)[key];
+    if (item === undefined) continue;
+    if (!holds(after, key)) lost.push(pointerTo(key));
+    else if (typeof item === "object") for (const inner of lostFields(item, after[key])) lost.push(pointerTo(key) + inner);
+  }
+  return lost;
 }
 
 /**
- * Returns `schema` and those of its subschemas (under `$ref`, `allOf`, `anyOf` etc.) that apply to `value` itself.
- * @type {(root: object, schema: any, value: object) => Record<string, any>[]}
+ * The JSON pointer of the first field of `value` that `root` does not declare and `kept` lacks.
+ * @type {(root: any, value: any, kept: any, schemas?: any[]) => string | undefined}
  */
-function applicable(root, schema, value) {
+export function undeclaredField(root, value, kept, schemas = [root]) {
+  if (value === kept || !(Array.isArray(value) || isPlain(value))) return undefined;
+  // A library takes the first alternative that fits. If it coerces values, none may seem to.
+  /** @type {Choice} */
+  const first = (fitting, all) => (fitting.length > 0 ? fitting.slice(0, 1) : all);
+  const applied = schemas.flatMap((it) => applicable(root, it, value, first));
+  const isOpen = Array.isArray(value) || applied.every((it) => it.properties === undefined);
+  for (const [key, item] of Array.isArray(value) ? value.entries() : Object.entries(value)) {
+    const found = applied.flatMap((it) => children(it, key));
+    const isDeclared = isOpen || found.length > 0 || applied.some((it) => it.unevaluatedProperties || it.required?.includes(key));
+    if (item !== undefined && !isDeclared && !holds(kept, key)) return pointerTo(key);
+    const inner = undeclaredField(root, item, holds(kept, key) ? kept[key] : undefined, found);
+    if (inner !== undefined) return pointerTo(key) + inner;
+  }
+  return undefined;
+}
+
+/** @type {(value: unknown, key: string | number) => boolean} */
+function holds(value, key) {
+  return typeof value === "object" && value !== null && Object.hasOwn(value, key);
+}
+
+/** @typedef {(fitting: any[], all: any[]) => any[]} Choice Picks those alternatives of a union that apply. */
+
+/**
+ * Returns `schema` and those of its subschemas (under `$ref`, `allOf`, `anyOf` etc.) that apply to `value` itself.
+ * @type {(root: object, schema: any, value: object, choose?: Choice) => Record<string, any>[]}
+ */
+function applicable(root, schema, value, choose) {
   if (!isPlain(schema)) return [];
   const alternatives = [...(schema.anyOf ?? []), ...(schema.oneOf ?? [])];
-  const parts = [...conjuncts(root, schema), ...alternatives.filter((it) => fits(root, it, value))];
+  const fitting = alternatives.filter((it) => fits(root, it, value));
+  const parts = [...conjuncts(root, schema), ...(choose ? choose(fitting, alternatives) : fitting)];
   if (schema.if !== undefined) parts.push(fits(root, schema.if, value) ? schema.then : schema.else);
   for (const key in schema.dependentSchemas) if (Object.hasOwn(value, key)) parts.push(schema.dependentSchemas[key]);
-  return [schema, ...parts.flatMap((it) => applicable(root, it, value))];
+  return [schema, ...parts.flatMap((it) => applicable(root, it, value, choose))];
 }
 
 /**
@@ -88,7 +122,7 @@ function applicable(root, schema, value) {
 function fits(root, schema, value) {
   if (!isPlain(schema)) return schema !== false;
   const type = typeOf(value);
-  if (![schema.type ?? type].flat().some((it) => it === type || (it === "integer" && Number.isInteger(value)))) return false;
+  if (!hasType(schema, value)) return false;
   if (constants(schema)?.every((it) => !equals(it, value))) return false;
   if (type === "object" && schema.required?.some((/** @type {string} */ key) => !Object.hasOwn(value, key))) return false;
   const keys = type === "array" ? [...value.keys()] : type === "object" ? Object.keys(value) : [];
@@ -100,11 +134,17 @@ function fits(root, schema, value) {
   );
 }
 
+/** @type {(schema: Record<string, any>, value: unknown) => boolean} */
+export function hasType({ type }, value) {
+  if (Array.isArray(type)) return type.some((it) => hasType({ type: it }, value));
+  return type === undefined || type === null || type === typeOf(value) || (type === "integer" && Number.isInteger(value));
+}
+
 /**
  * The subschemas for an item or a field.
  * @type {(schema: Record<string, any>, key: string | number) => any[]}
  */
-function children(schema, key) {
+export function children(schema, key) {
   if (typeof key === "number") return [schema.prefixItems?.[key] ?? schema.items].filter((it) => it !== undefined);
   const named = member(schema.properties, key);
   const found = named === undefined ? [] : [named];
@@ -124,7 +164,7 @@ export function resolve(root, reference) {
 }
 
 /** @type {(schema: Record<string, any>) => unknown[] | undefined} */
-function constants(schema) {
+export function constants(schema) {
   return schema.const === undefined ? schema.enum : [schema.const];
 }
 
@@ -139,7 +179,7 @@ function typeOf(value) {
 }
 
 /** @type {(a: any, b: any) => boolean} */
-function equals(a, b) {
+export function equals(a, b) {
   if (typeof a !== "object" || a === null || typeOf(a) !== typeOf(b)) return a === b;
   return Object.keys({ ...a, ...b }).every((key) => equals(member(a, key), member(b, key)));
 }

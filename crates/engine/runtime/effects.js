@@ -41,7 +41,6 @@ const KIND_NAMES = Object.keys(KINDS);
  * @returns {{event: number, action: Record<string, any>}[]}
  */
 export function readEffects(returned, event) {
-  if (returned === undefined) return [];
   if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of effects, but returned ${kindOf(returned)}`);
   return returned.map((effect) => {
     const name = isPlain(effect) ? KIND_NAMES.find((it) => it in effect) : undefined;

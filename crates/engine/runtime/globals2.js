@@ -5,6 +5,8 @@ import { install as installFirst } from "./globals.js";
 import { DATE_FIELDS, Locale, NumberFormat, TIME_FIELDS, dateTimeFormatOf, unusable } from "./intl.js";
 import { searchParamsOf } from "./search-params.js";
 import { sortArray, sortTypedArray } from "./sort.js";
+import { RUNTIME } from "./version.js";
+import { TextDecoder, structuredClone } from "./web.js";
 
 /**
  * A host that cannot freeze its globals, such as the SDK's test kit, sets `isLoaded` to say that the module has loaded.
@@ -12,11 +14,12 @@ import { sortArray, sortTypedArray } from "./sort.js";
  */
 
 /** @param {Host} host */
-export function install(host) {
+export function install(host, runtime = RUNTIME) {
   /** @type {Record<string, any>} */
   const globals = globalThis;
   const NativeDate = Date;
   installFirst(host);
+  if (runtime >= 2) Object.assign(globals, { TextDecoder, structuredClone });
   if (host.loadTime !== undefined) setLoadTime(host.loadTime);
   const [DateTimeFormat, URLSearchParams] = [dateTimeFormatOf(host), searchParamsOf(host.parseQuery)];
   define(globals, { Date: dateWithClock(NativeDate), Intl: { DateTimeFormat, Locale, NumberFormat }, URLSearchParams });

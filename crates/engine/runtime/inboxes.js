@@ -1,6 +1,7 @@
 // Runs `decode`, `id` and `map` of a module's inboxes. `actors/src/modules/inboxes.rs` is the Rust side.
 
-import { ContractError, fields, isPlain, kindOf, parseExactly, text } from "./json.js";
+import { ContractError, fields, isPlain, kindOf, parseExactly, parseJson, pointerTo, text } from "./json.js";
+import { checkMade } from "./made.js";
 import { isId, readSend, readTransaction } from "./sends.js";
 import { VALUE_TAKEN } from "./unique.js";
 
@@ -49,12 +50,31 @@ export function receive(runner, name, json, headers, defaultId) {
 export function consume(runner, name, record, headers, defaultId) {
   const inbox = runner.module.inboxes[name];
   runner.enter(`the inbox ${name}`, "", "decode");
-  const body = inbox.decode(record);
+  const body = inbox.decode(Object.defineProperty({ ...record }, "parseJson", { value: parseJson }));
   if (body === undefined) return { ignored: true };
   if (body instanceof Promise) throw new ContractError("the function must not be async");
+  const rounded = unsafeInteger(body, new Set());
+  if (rounded !== undefined) {
+    throw new ContractError(`the result has an integer beyond 2^53${rounded && ` at ${rounded}`}, which may be rounded; read JSON with \`parseJson\`, or return a string`);
+  }
   const attributes = !inbox.id && isPlain(body) && body.specversion !== undefined ? attributesOf(body) : undefined;
   if (inbox.id) runner.enter(`the inbox ${name}`, "", "id");
   return { ...mapBody(runner, name, body, headers, defaultId), ...(attributes && { attributes }) };
+}
+
+/**
+ * The JSON pointer of the first integer that may have been rounded.
+ * @type {(value: unknown, seen: Set<unknown>) => string | undefined}
+ */
+function unsafeInteger(value, seen) {
+  if (typeof value === "number") return Number.isInteger(value) && !Number.isSafeInteger(value) ? "" : undefined;
+  if (typeof value !== "object" || value === null || ArrayBuffer.isView(value) || seen.has(value)) return undefined;
+  seen.add(value);
+  for (const [key, item] of Object.entries(value)) {
+    const inner = unsafeInteger(item, seen);
+    if (inner !== undefined) return pointerTo(key) + inner;
+  }
+  return undefined;
 }
 
 /**
@@ -110,7 +130,9 @@ function mapBody(runner, name, body, headers, defaultId) {
   if (isPlain(returned) && returned.refuse !== undefined) return { refusal: text(returned.refuse, "`refuse`") };
   // Treating `undefined` as no commands would silently lose events if the author of `map` forgot a `return`.
   if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of commands or {refuse}, but returned ${kindOf(returned)}`);
-  return { id, commands: Array.from(returned, (it) => ({ ...readMapped(it), retryable: retryableCodes(runner, it) })) };
+  const commands = Array.from(returned, (it) => ({ ...readMapped(it), retryable: retryableCodes(runner, it) }));
+  if (runner.isCurrent) for (const sent of commands) checkMade(runner.module, sent);
+  return { id, commands };
 }
 
 /**

@@ -18,6 +18,8 @@ const sealed = new WeakMap();
  *   read?: (request: string) => any,
  *   write?: (reply: object) => string | undefined,
  *   copyRow?: (row: object, columns: string[] | null, sorts: boolean) => Record<string, any> | undefined,
+ *   changedKeys?: (value: object, other: object) => string[],
+ *   changedRange?: (value: unknown[], other: unknown[]) => [start: number, end: number],
  *   largestBytes?: () => number,
  * }}
  */
@@ -153,6 +155,24 @@ export function isPlain(value) {
 }
 
 /**
+ * A collection's own entry of this name.
+ * @param {Record<string, any> | undefined} collection
+ * @param {string} name
+ * @returns {any}
+ */
+export function own(collection, name) {
+  return collection !== undefined && Object.hasOwn(collection, name) ? collection[name] : undefined;
+}
+
+/**
+ * One step of a JSON pointer.
+ * @param {unknown} key
+ */
+export function pointerTo(key) {
+  return `/${String(key).replaceAll("~", "~0").replaceAll("/", "~1")}`.toWellFormed();
+}
+
+/**
  * Names a value's type without showing its content.
  * @param {unknown} value
  */
@@ -213,4 +233,14 @@ export function parseExactly(json) {
   // Parse first: the token regex assumes valid JSON.
   const rounded = JSON.parse(json);
   return /\d{16}/.test(json) ? JSON.parse(json.replace(STRING_OR_NUMBER, exact)) : rounded;
+}
+
+/**
+ * Like `parseExactly`, also for UTF-8 bytes.
+ * @param {Uint8Array | string} json
+ * @returns {any}
+ */
+export function parseJson(json) {
+  const decoded = typeof json === "string" ? json : new /** @type {any} */ (globalThis).TextDecoder().decode(json);
+  return parseExactly(decoded.replace(/^\ufeff/, ""));
 }

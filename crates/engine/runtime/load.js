@@ -23,14 +23,3 @@ export function load(definition) {
   mistakes.throwIfAny();
   return { module, manifest: /** @type {Record<string, any>} */ (manifest) };
 }
-
-/**
- * The likely mistakes of an older module that has loaded. They are no part of its manifest, which must not change.
- * @param {Record<string, any>} module
- */
-export function warningsOf(module) {
-  if (module.api >= 3) return [];
-  const mistakes = new Mistakes();
-  for (const check of [checkSchemas, checkFunctions, checkColumns]) check(module, mistakes);
-  return mistakes.messages.map((message) => `\`api: 3\` would refuse this: ${message}`.toWellFormed());
-}

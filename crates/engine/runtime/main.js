@@ -1,13 +1,16 @@
 // Handles the node's JSON requests to one module. `actors/src/modules/request.rs` is the Rust side.
 
 import { checkEffects, decideCommands } from "./ahead.js";
+import { droppedField, earlyMismatch, readBody } from "./bodies.js";
 import { buildRequest, readResponse } from "./calls.js";
+import { UNDECLARED } from "./changes.js";
 import { withClock } from "./clock.js";
 import { consume, readRecord, receive } from "./inboxes.js";
 import { native, seal } from "./json.js";
-import { load, warningsOf } from "./load.js";
+import { load } from "./load.js";
+import { inspectMade } from "./made.js";
 import { Runner } from "./runner.js";
-import { certainMismatch } from "./schema.js";
+import { certainMismatch, validate } from "./schema.js";
 import { participants, transact } from "./transactions.js";
 import { uniqueValues } from "./unique.js";
 
@@ -84,14 +87,11 @@ function write(reply) {
  * @param {number} cacheBytes
  * @param {() => boolean} nextEvent Resets the CPU limit, and returns whether the call has time for another event.
  * @param {(bytes: number) => string} randomHex
- * @param {boolean} isDevelopment
- * @param {boolean} isRepeat Whether this instance repeats a call of development. It checks as much, but prints nothing.
  */
-export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopment, isRepeat) {
+export function start(definition, cacheBytes, nextEvent, randomHex) {
   const { module, manifest: described } = load(definition);
   const manifest = JSON.stringify(described);
-  const warn = (/** @type {string} */ message) => /** @type {any} */ (globalThis).console.warn(message);
-  const runner = new Runner(module, randomHex, { replaysWithZones: true, checksStates: isDevelopment || isRepeat, warn: isDevelopment ? warn : undefined });
+  const runner = new Runner(module, randomHex, { replaysWithZones: true });
   const cache = new StateCache(cacheBytes);
   /** @type {(name: string, hook: string) => Record<string, any>} */
   const enterCall = (name, hook) => {
@@ -102,7 +102,7 @@ export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopmen
   /** @type {Record<string, (request: any) => object>} */
   const operations = {
     decide(request) {
-      const { type, token, since, keep, command, body, context } = request;
+      const { type, token, since, keep, command, body, context, trims } = request;
       const before = token === undefined ? request : cache.get(token);
       if (!before) return NOT_CACHED;
       if (since !== undefined) {
@@ -111,7 +111,7 @@ export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopmen
         if (runner.step < since.length || !nextEvent()) return NOT_CACHED;
         since.length = 0;
       }
-      const reply = runner.decide(type, before.state, command, body, context);
+      const reply = runner.decide(type, before.state, command, body, context, trims);
       checkEffects(runner, type, reply.effects, nextEvent);
       if (keep === undefined) return reply;
       if (reply.events?.length) {
@@ -120,18 +120,17 @@ export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopmen
       } else if (token === undefined) cache.set(keep, before.state);
       return { ...reply, state: undefined, evicted: cache.evicted };
     },
-    warnings: () => warningsOf(module),
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),
     erase: ({ type, state, context }) => runner.erase(type, state, context),
     unique: ({ type, state, id }) => uniqueValues(runner, type, state, id),
     present: ({ type, state, id, identity }) => ({ presented: runner.present(type, state, { id, ...identity }) }),
     participants: ({ transaction, body, now, invalid }) => participants(runner, transaction, body, now, invalid),
-    transact({ transaction, states, body, context, targets }) {
+    transact({ transaction, states, body, context, targets, trims }) {
       // The transaction's `decide` gets `context.sequences`, and may change it.
       const untouched = { ...context, sequences: [...context.sequences] };
       runner.step = OWN_STEP;
-      const reply = transact(runner, transaction, states, body, context);
+      const reply = transact(runner, transaction, states, body, context, trims);
       if (targets === undefined || reply.commands === undefined) return reply;
       runner.step = 0;
       return { ...reply, decisions: decideCommands(runner, reply.commands, targets, [...states], untouched, nextEvent) };
@@ -140,16 +139,23 @@ export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopmen
     consume: ({ inbox, record, headers, defaultId }) => consume(runner, inbox, readRecord(record), headers, defaultId),
     upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),
     replace: ({ type, event }) => runner.replacement(type, event),
-    check({ type, kind, name, data, now }) {
+    check({ type, kind, name, data, now, trims }) {
       runner.enter(type, name, "schema");
-      if (now === null) return { invalid: certainMismatch(module.aggregates[type].commands[name].schema, data) };
-      const checkAt = (/** @type {number} */ time) => withClock(time, () => runner.check(type, kind, name, data));
+      const { schema } = module.aggregates[type][kind][name];
+      if (now === null) return { invalid: earlyMismatch(schema, data, trims) };
+      if (kind === "commands") return { invalid: withClock(now, () => readBody(schema, data, trims)).invalid };
+      const checkAt = (/** @type {number} */ time) => withClock(time, () => validate(schema, data));
       let checked = checkAt(now);
-      if (kind === "commands") return { invalid: checked.invalid };
       // A schema may depend on the current time, but an imported event happened in the past. So if the event is
       // invalid now, check it again with the clock set to the epoch.
       if (checked.invalid) checked = checkAt(0);
-      return checked.invalid ? checked : { data: seal(checked.value, "the event") };
+      if (checked.invalid) return checked;
+      const pointer = droppedField(schema, data, checked.value);
+      return pointer === undefined ? { data: seal(checked.value, "the event") } : { invalid: { pointer, detail: UNDECLARED } };
+    },
+    made({ type, command }) {
+      runner.enter(type, command.name, "schema");
+      return inspectMade(module, { type, command });
     },
     input: ({ call, body }) => ({ invalid: certainMismatch(enterCall(call, "schema").schema, body) }),
     prepare: ({ call, body, key, time }) => buildRequest(enterCall(call, "request"), body, key, time),

@@ -209,7 +209,7 @@ function inbox(value, path) {
  */
 function targetsIn(code) {
   const found = code.replace(/\s+/g, "").matchAll(/[{,](transaction:[^,}]+)|[{,](send:[^,}]+)(?:[^{]*?,(id(?::[^,]+?)?)(?=,|\}[\])]))?/g);
-  return Array.from(found, ([, transaction, send, id]) => (transaction ?? `${send}, ${id ?? "id"}`).replaceAll("'", '"').toWellFormed());
+  return Array.from(found, ([, named, send, id]) => (named ?? `${send}, ${id ?? "id"}`).replaceAll("'", '"').toWellFormed());
 }
 
 /**

@@ -1,17 +1,21 @@
 // Runs the functions of a module that `manifest.js` has validated. The node and the SDK's test kit both use this file,
 // so that a module behaves the same in a test as in a cluster.
 
+import { droppedField, finishBody } from "./bodies.js";
 import { withAnyClock, withClock } from "./clock.js";
-import { lostField, repeatedConversion } from "./conversions.js";
+import { repeatedConversion } from "./conversions.js";
 import { declaredPart } from "./declared.js";
 import { doubtfulTimeMessage, hasDoubtfulTime, readEffects } from "./effects.js";
-import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
+import { ContractError, fields, isPlain, kindOf, own, seal, sealObject, text } from "./json.js";
+import { checkEffect } from "./made.js";
+import { embeddedMismatch } from "./older.js";
 import { Random } from "./random.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
-import { conform, isStandard, validate } from "./schema.js";
+import { conform, isStandard, validate, violation } from "./schema.js";
 import { checkState } from "./states.js";
-import { isChangedInPlace, isValidData, originalBody, validData } from "./unchanged.js";
+import { isChangedInPlace, isEqual, isValidData, originalBody, validData } from "./unchanged.js";
 import { uniqueChange } from "./unique.js";
+import { RUNTIME } from "./version.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
 /**
@@ -22,17 +26,16 @@ import { uniqueChange } from "./unique.js";
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
 /** @typedef {{id: string, time: number}} Meta */
 /** @typedef {import("./rows.js").Change} Change */
+/**
+ * What a command's schema has done to its body.
+ * @typedef {object} Passed
+ * @property {unknown} schema
+ * @property {unknown} body The body as it was sent, or `undefined` if the schema has overwritten it.
+ * @property {unknown} value
+ * @property {import("./unchanged.js").ValidData | undefined} valid
+ */
 
 const EVENT_KEYS = ["type", "data"];
-
-/**
- * @param {Record<string, any> | undefined} collection
- * @param {string} name
- * @returns {any}
- */
-function own(collection, name) {
-  return collection !== undefined && Object.hasOwn(collection, name) ? collection[name] : undefined;
-}
 
 export class Runner {
   /** `#owner`, `#subject` and `#hook` identify the function that ran last, for error messages. */
@@ -41,11 +44,6 @@ export class Runner {
   #hook = "";
   /** The index of the event that is being folded. */
   step = 0;
-  /** @type {((message: string) => void) | undefined} */
-  #warn;
-  /** @type {Set<string>} */
-  #warned = new Set();
-  #checksStates;
 
   /**
    * Time zone lookups are forbidden in `evolve`. `replaysWithZones` allows them while stored events are replayed.
@@ -53,13 +51,11 @@ export class Runner {
    * library had cached the zone's offsets during `decide`, and so needed no lookup.
    * @param {Record<string, any>} module
    * @param {(bytes: number) => string} randomHex
-   * @param {{replaysWithZones?: boolean, checksStates?: boolean, warn?: ((message: string) => void) | undefined}} options
-   *   `warn` is told of what an older module does that would fail a command under `api: 3`, and of fields that an event
-   *   loses. With `checksStates`, a command of `api: 3` fails if its new state does not fit the `state` schema.
+   * @param {{replaysWithZones?: boolean}} options
    */
-  constructor(module, randomHex, { replaysWithZones = false, checksStates = false, warn } = {}) {
-    this.#warn = warn;
-    this.#checksStates = checksStates && module.api >= 3;
+  constructor(module, randomHex, { replaysWithZones = false } = {}) {
+    /** Whether the module has the rules that a version which an earlier release stored is spared. */
+    this.isCurrent = RUNTIME >= 2 && module.api >= 3;
     this.module = module;
     this.random = new Random(randomHex);
     this.replaysWithZones = replaysWithZones;
@@ -82,43 +78,37 @@ export class Runner {
   }
 
   /**
-   * Passes the body of a command or the data of an event through its schema.
-   * @param {string} type
-   * @param {"commands" | "events"} kind
-   * @param {string} name
-   * @param {unknown} data
-   */
-  check(type, kind, name, data) {
-    this.enter(type, name, "schema");
-    return validate(this.module.aggregates[type][kind][name].schema, data);
-  }
-
-  /**
    * Validates a command, decides it, folds its events and collects their effects.
    * @param {string} type
    * @param {unknown} state Must have been frozen by `seal`.
    * @param {string} name
    * @param {unknown} body
    * @param {Context} context
+   * @param {boolean} [trims] As for `readBody`.
    * @returns {Record<string, any>} An object with `invalid`, with `rejection`, or with `events`, `effects` and `state`.
    *   In the last case it also has `unique` if the command changes the aggregate's unique values.
    */
-  decide(type, state, name, body, context) {
-    return withClock(context.now, () => this.#decide(type, state, name, body, context));
+  decide(type, state, name, body, context, trims = false) {
+    return withClock(context.now, () => this.#decide(type, state, name, body, context, trims));
   }
 
   /** @type {Runner["decide"]} */
-  #decide(type, state, name, body, context) {
+  #decide(type, state, name, body, context, trims = false) {
     const aggregate = this.module.aggregates[type];
-    const original = originalBody(aggregate, aggregate.commands[name], body);
-    const checked = this.check(type, "commands", name, body);
+    const command = aggregate.commands[name];
+    const original = originalBody(aggregate, command, body);
+    this.enter(type, name, "schema");
+    const checked = validate(command.schema, body);
     if (checked.invalid) return checked;
     const valid = original && validData(original, checked.value);
     const isInPlace = original !== undefined && valid === undefined && isChangedInPlace(original, body);
+    const read = valid ? checked : finishBody(command.schema, body, checked.value, trims);
+    if (read.invalid) return read;
     this.#hook = "decide";
-    const outcome = this.random.decide(aggregate.commands[name], state, checked.value, context);
+    const outcome = this.random.decide(command, state, read.value, context);
     if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
-    const events = outcome.map((event) => this.#newEvent(aggregate, event, true, valid, isInPlace));
+    const passed = { schema: command.schema, body: isInPlace ? undefined : body, value: checked.value, valid };
+    const events = outcome.map((event) => this.#newEvent(aggregate, event, passed));
     const effects = [];
     const earlier = state;
     for (let index = 0; index < events.length; index++) {
@@ -128,17 +118,31 @@ export class Runner {
       if (definition.effects === undefined) continue;
       this.#hook = "effects";
       const after = Object.freeze({ ...context, sequence: context.sequence + index + 1 });
-      for (const effect of readEffects(definition.effects(state, event.data, after), index)) {
-        if (hasDoubtfulTime(effect.action, context.now)) this.#refuseOrWarn(doubtfulTimeMessage(effect.action, type));
-        effects.push(effect);
-      }
+      const returned = definition.effects(state, event.data, after);
+      if (returned === undefined && !this.isCurrent) continue;
+      for (const effect of this.#effects(type, returned, index, context.now)) effects.push(effect);
     }
-    if (this.#checksStates && aggregate.state !== undefined && events.length > 0) {
+    if (aggregate.state !== undefined && events.length > 0 && this.module.api >= 3) {
       this.enter(type, "", "state");
-      checkState(aggregate.state, state, `the state after \`${name}\``);
+      checkState(aggregate, state, earlier, events, name);
     }
     const unique = aggregate.unique !== undefined && events.length > 0 && uniqueChange(this, type, earlier, state, context);
     return unique ? { events, effects, state, unique } : { events, effects, state };
+  }
+
+  /**
+   * @param {string} type
+   * @param {unknown} returned What `effects` or `erase` has returned.
+   * @param {number} event
+   * @param {number} now
+   */
+  #effects(type, returned, event, now) {
+    const effects = readEffects(returned, event);
+    for (const effect of effects) {
+      if (hasDoubtfulTime(effect.action, now)) throw new ContractError(doubtfulTimeMessage(effect.action, type));
+      if (this.isCurrent) checkEffect(this.module, type, effect);
+    }
+    return effects;
   }
 
   /**
@@ -160,43 +164,44 @@ export class Runner {
   /**
    * @param {Record<string, any>} aggregate
    * @param {unknown} returned
-   * @param {import("./unchanged.js").ValidData} [valid]
-   * @param {boolean} isInPlace Whether the schema may overwrite its input, which then cannot show a conversion.
+   * @param {Passed} [passed] Set if a command has made the event. A replay gets none of a command's checks.
    * @returns {Event}
    */
-  #newEvent(aggregate, returned, isNew = false, valid = undefined, isInPlace = false) {
+  #newEvent(aggregate, returned, passed = undefined) {
     const event = fields(returned, "an event", EVENT_KEYS);
     const type = text(event.type, "`type` of an event");
     const definition = own(aggregate.events, type);
     if (definition === undefined) throw new ContractError(`\`${type}\` is not declared in \`events\``);
     if (definition.replace !== undefined) throw new ContractError(`the event \`${type}\` is retired`);
     const given = event.data ?? {};
-    if (valid !== undefined && isValidData(valid, type, given)) return { type, data: valid.data };
+    if (passed?.valid !== undefined && isValidData(passed.valid, type, given)) return { type, data: passed.valid.data };
     const subject = `the event \`${type}\``;
-    const data = sealObject(conform(definition.schema, given, subject), subject, isNew);
-    if (isNew) this.#checkConversion(definition.schema, subject, isInPlace ? undefined : given, data);
+    const kept = conform(definition.schema, given, subject);
+    const data = sealObject(kept, subject, passed !== undefined);
+    if (passed === undefined) return { type, data };
+    if (!isStandard(definition.schema)) {
+      const mismatch = embeddedMismatch(definition.schema, data);
+      if (mismatch) throw violation(subject, mismatch);
+    } else if (passed.body === undefined || !isEqual(given, data, false)) {
+      this.#checkChanges(definition.schema, `${subject} of ${this.#owner}`, { given, kept, data }, passed);
+    }
     return { type, data };
   }
 
-  /** @type {(...passed: Parameters<typeof repeatedConversion>) => void} */
-  #checkConversion(schema, subject, given, data) {
-    if (!(this.module.api >= 3 || this.#warn) || !isStandard(schema)) return;
-    const found = repeatedConversion(schema, `${subject} of ${this.#owner}`, given, data);
-    if (found !== undefined) this.#refuseOrWarn(found);
-    const lost = this.#warn && lostField(given, data);
-    if (lost) this.#warnOnce(`the schema of ${subject} of ${this.#owner} drops ${lost}, so it is not stored; declare it, or leave it out in \`decide\``);
-  }
-
-  /** @param {string} message */
-  #refuseOrWarn(message) {
-    if (this.module.api >= 3) throw new ContractError(message);
-    this.#warnOnce(message);
-  }
-
-  /** @param {string} message */
-  #warnOnce(message) {
-    if (!this.#warned.has(message)) this.#warn?.(message);
-    this.#warned.add(message);
+  /**
+   * Throws if an event's schema has dropped a field, or has converted a value for the second time.
+   * @param {unknown} schema
+   * @param {string} subject
+   * @param {{given: unknown, kept: unknown, data: unknown}} event Its data from `decide`, from the schema, and sealed.
+   * @param {Passed} passed
+   */
+  #checkChanges(schema, subject, { given, kept, data }, passed) {
+    const dropped = droppedField(schema, given, kept);
+    if (dropped !== undefined) throw new ContractError(`the schema of ${subject} drops ${dropped}; declare the field, or leave it out in \`decide\``);
+    // An older module may rightly convert a value in the event's schema alone.
+    if (this.module.api < 3 && repeatedConversion(passed.schema, subject, passed.body, passed.value) === undefined) return;
+    const converted = repeatedConversion(schema, subject, passed.body === undefined ? undefined : given, data);
+    if (converted !== undefined) throw new ContractError(converted);
   }
 
   /**
@@ -312,7 +317,7 @@ export class Runner {
     if (isPlain(outcome) && outcome.rejection !== undefined) return { refusal: text(outcome.detail ?? outcome.rejection, "`rejection`") };
     // Treating `undefined` as no effects would erase the aggregate if the author of `erase` forgot a `return`.
     if (outcome === undefined) throw new ContractError("the function must return an array of effects or {rejection}, but returned undefined");
-    return { effects: readEffects(outcome, 0) };
+    return { effects: this.#effects(type, outcome, 0, context.now) };
   }
 
   /**

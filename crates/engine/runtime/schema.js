@@ -3,9 +3,15 @@
 
 import { clockReadings, withAnyClock } from "./clock.js";
 import { checkReferences, declaredPart } from "./declared.js";
-import { ContractError, isPlain, kindOf } from "./json.js";
+import { ContractError, isPlain, kindOf, pointerTo } from "./json.js";
+import { RUNTIME } from "./version.js";
 
 const EMPTY = { type: "object", properties: {}, additionalProperties: false };
+
+/** The transformations of valibot that keep a value's type. */
+const KEEPS_TYPE = (
+  "trim trim_start trim_end to_lower_case to_upper_case to_min_value to_max_value normalize brand flavor readonly filter_items sort_items"
+).split(" ");
 
 /** @typedef {{pointer: string, detail: string}} Mismatch */
 
@@ -53,12 +59,39 @@ export function jsonSchemaOf(schema, side, path) {
     );
   }
   try {
-    return withoutDialect(standard.jsonSchema[side]({ target: "draft-2020-12" }));
+    const isValibot = standard.vendor === "valibot" && RUNTIME >= 2;
+    return withoutDialect(standard.jsonSchema[side]({ target: "draft-2020-12", ...(isValibot && { libraryOptions: { overrideAction } }) }));
   } catch (error) {
     if (error instanceof ContractError) throw error;
     const reason = String(error instanceof Error ? error.message : error);
     throw new ContractError(`${path} has no JSON Schema: ${reason}${adviceFor(reason, side)}`);
   }
+}
+
+/**
+ * Leaves out of a JSON Schema the actions of valibot that it cannot express, if they keep the type.
+ * @param {{valibotAction: {kind: string, type: string}, jsonSchema: object, errors?: string[]}} context
+ */
+function overrideAction({ valibotAction: { kind, type }, jsonSchema, errors }) {
+  return errors && (kind !== "transformation" || KEEPS_TYPE.includes(type)) ? jsonSchema : undefined;
+}
+
+/** @type {Record<"input" | "output", WeakMap<object, object | undefined>>} */
+const described = { input: new WeakMap(), output: new WeakMap() };
+
+/**
+ * Like `jsonSchemaOf`, but cached, and `undefined` if that side has no JSON Schema.
+ * @param {any} schema
+ * @param {"input" | "output"} side
+ */
+export function describedIfPossible(schema, side) {
+  try {
+    if (!described[side].has(schema)) described[side].set(schema, withAnyClock(() => jsonSchemaOf(schema, side, "")));
+  } catch (error) {
+    if (!(error instanceof ContractError)) throw error;
+    described[side].set(schema, undefined);
+  }
+  return described[side].get(schema);
 }
 
 /**
@@ -96,22 +129,34 @@ export function describeFields(schema, side, path) {
  * @returns {{value: any, invalid?: undefined} | {invalid: Mismatch}}
  */
 export function validate(schema, value) {
-  const standard = schema?.["~standard"];
-  if (!standard) return { value: dropping.has(schema) ? declaredPart(schema, value, true) : value };
+  if (!schema?.["~standard"]) return { value: dropping.has(schema) ? declaredPart(schema, value, true) : value };
+  const result = runStandard(schema, value);
+  return result.issues ? { invalid: mismatchOf(result.issues[0]) } : { value: result.value };
+}
+
+/**
+ * @param {any} schema A Standard Schema.
+ * @param {unknown} value
+ * @returns {{value?: unknown, issues?: unknown[]}}
+ */
+export function runStandard(schema, value) {
   // Always provide a clock, because luxon reads it while parsing. `certainMismatch`, for example, gets here while the
   // clock is forbidden.
-  const result = withAnyClock(() => standard.validate(value));
-  if (result instanceof Promise) {
-    // zod also returns a promise when a refinement throws.
-    result.catch(() => {});
-    throw new ContractError("the schema threw an exception or is asynchronous; schemas must validate synchronously");
-  }
-  if (!result.issues) return { value: result.value };
-  const [issue] = result.issues;
+  const result = withAnyClock(() => schema["~standard"].validate(value));
+  if (!(result instanceof Promise)) return result;
+  // zod also returns a promise when a refinement throws.
+  result.catch(() => {});
+  throw new ContractError("the schema threw an exception or is asynchronous; schemas must validate synchronously", { cause: result });
+}
+
+/**
+ * @param {any} issue
+ * @returns {Mismatch}
+ */
+export function mismatchOf(issue) {
   /** @type {any[]} */
   const path = issue?.path ?? [];
-  const pointer = path.map((part) => `/${String(part?.key ?? part).replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
-  return { invalid: { pointer: pointer.toWellFormed(), detail: String(issue?.message).toWellFormed() } };
+  return { pointer: path.map((part) => pointerTo(part?.key ?? part)).join(""), detail: String(issue?.message).toWellFormed() };
 }
 
 /**
@@ -135,7 +180,11 @@ export function certainMismatch(schema, value) {
  */
 export function conform(schema, value, subject) {
   const result = validate(schema, value);
-  if (!result.invalid) return result.value;
-  const { pointer, detail } = result.invalid;
-  throw new ContractError(`${subject} violates its schema${pointer && ` at ${pointer}`}: ${detail}`);
+  if (result.invalid) throw violation(subject, result.invalid);
+  return result.value;
+}
+
+/** @type {(subject: string, mismatch: Mismatch) => ContractError} */
+export function violation(subject, { pointer, detail }) {
+  return new ContractError(`${subject} violates its schema${pointer && ` at ${pointer}`}: ${detail}`);
 }

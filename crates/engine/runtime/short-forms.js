@@ -17,9 +17,9 @@ const DEFAULT_KEY = "id";
  * @returns {Record<string, any>}
  */
 export function expand(definition, mistakes) {
-  const module = mapSchemas(definition, (schema, path, isBody) => {
+  const module = mapSchemas(definition, (schema, path, role) => {
     if (isBare(schema)) return objectSchema(schema, path);
-    const isPlainBody = isBody && isPlain(schema) && !isStandard(schema);
+    const isPlainBody = role === "body" && isPlain(schema) && !isStandard(schema);
     return isPlainBody ? (mistakes.attempt(() => droppingUndeclared(schema, path)) ?? schema) : schema;
   });
   /** @type {Mapper} */
@@ -36,24 +36,26 @@ export function expand(definition, mistakes) {
 /**
  * Returns a copy of the definition in which `map` has replaced each schema.
  * @param {Record<string, any>} definition
- * @param {(schema: unknown, path: string, isBody: boolean) => unknown} map
+ * @param {(schema: unknown, path: string, role: "body" | "event" | "other") => unknown} map
  */
 export function mapSchemas(definition, map) {
   /** @type {Mapper} */
-  const body = (it, path) => map(it, path, true);
+  const body = (it, path) => map(it, path, "body");
   /** @type {Mapper} */
-  const data = (it, path) => map(it, path, false);
+  const event = (it, path) => map(it, path, "event");
+  /** @type {Mapper} */
+  const data = (it, path) => map(it, path, "other");
   const aggregate = mapKeys({
     state: data,
     rejections: mapEach(data),
     commands: mapEach(mapKeys({ schema: body })),
-    events: mapEach(mapKeys({ schema: data })),
+    events: mapEach(mapKeys({ schema: event })),
     presented: data,
   });
   return mapKeys({
     aggregates: mapEach(aggregate),
     transactions: mapEach(mapKeys({ schema: body, rejections: mapEach(data) })),
-    publications: mapEach(mapKeys({ events: mapEach(data) })),
+    publications: mapEach(mapKeys({ events: mapEach(event) })),
     calls: mapEach(mapKeys({ schema: body })),
   })(definition, "");
 }

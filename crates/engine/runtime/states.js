@@ -1,22 +1,38 @@
-// Compares a command's new state with the `state` schema. Only development and the test kit do this.
+// Compares what a command has changed in a state with the `state` schema.
 
-import { lostField } from "./conversions.js";
-import { declaredPart, unfitField } from "./declared.js";
-import { ContractError } from "./json.js";
-import { conform, isStandard } from "./schema.js";
+import { JsonChecks } from "./json-checks.js";
+import { isStandard, violation } from "./schema.js";
+import { noteValidArrays, standardCheck } from "./standard-checks.js";
+
+/** @typedef {import("./changes.js").Mismatch} Mismatch */
+
+/** @type {WeakMap<object, import("./changes.js").Check>} */
+const checks = new WeakMap();
 
 /**
- * Throws if the state violates the schema, has a field that the schema drops, or lacks one that has a default.
- * @param {any} schema
+ * Throws if the state violates the schema at a path where the earlier one did not. So an aggregate whose history is older
+ * than a rule still takes commands.
+ * @param {Record<string, any>} aggregate
  * @param {unknown} state
- * @param {string} subject
+ * @param {unknown} earlier
+ * @param {import("./runner.js").Event[]} events
+ * @param {string} command
  */
-export function checkState(schema, state, subject) {
-  const unfit = isStandard(schema) ? undefined : unfitField(schema, state);
-  if (unfit !== undefined) throw new ContractError(`${subject} violates its schema at /${unfit}`);
-  const described = isStandard(schema) ? conform(schema, state, subject) : declaredPart(schema, state, true);
-  const undeclared = lostField(state, described);
-  if (undeclared !== undefined) throw new ContractError(`${subject} has ${undeclared}, which its schema does not declare`);
-  const missing = lostField(described, state);
-  if (missing !== undefined) throw new ContractError(`${subject} lacks ${missing}; a default fills only the initial state`);
+export function checkState({ state: schema, events: definitions }, state, earlier, events, command) {
+  for (let at = 0; at < events.length; at++) {
+    const { type, data } = /** @type {(typeof events)[number]} */ (events[at]);
+    if (definitions[type].schema !== undefined) noteValidArrays(definitions[type].schema, data);
+  }
+  let check = checks.get(schema);
+  if (check === undefined) checks.set(schema, (check = isStandard(schema) ? standardCheck(schema) : new JsonChecks(schema, true).of([schema])));
+  /** @type {Mismatch[]} */
+  const found = [];
+  check(state, earlier, found);
+  if (found.length === 0) return;
+  /** @type {Mismatch[]} */
+  const former = [];
+  check(earlier, state, former);
+  const tolerated = new Set(former.map((it) => it.pointer));
+  const added = found.find((it) => !it.isInDefault && !tolerated.has(it.pointer));
+  if (added) throw violation(`the state after \`${command}\``, added);
 }

@@ -1,27 +1,49 @@
-// The checks of a definition that `api: 3` adds. What they find in an older module is only a warning.
+// The checks of a definition that `api: 3` adds.
 
-import { isBare } from "./bare-fields.js";
+import { isBare, ofMissing } from "./bare-fields.js";
 import { compareColumns } from "./columns.js";
 import { isPlain } from "./json.js";
 import { checkDefined, checkKeywords } from "./keywords.js";
 import { isStandard } from "./schema.js";
 import { mapEach, mapKeys, mapSchemas, sourceOf } from "./short-forms.js";
+import { RUNTIME } from "./version.js";
 
 /** @typedef {import("./mistakes.js").Mistakes} Mistakes */
+
+/** The keys under which the definition of a zod schema holds other schemas, apart from an object's fields. */
+const ZOD_PARTS = ["innerType", "element", "valueType", "catchall", "in", "out", "left", "right", "options", "items", "rest"];
 
 /**
  * @param {Record<string, any>} definition As it was written.
  * @param {Mistakes} mistakes
  */
 export function checkSchemas(definition, mistakes) {
-  mapSchemas(definition, (schema, path) => {
-    const uncalled = definition.api >= 3 ? uncalledFields(schema) : [];
+  mapSchemas(definition, (schema, path, role) => {
+    if (RUNTIME >= 2 && role !== "other") checkOptionalDefaults(schema, path, mistakes, new Set());
+    const uncalled = uncalledFields(schema);
     if (uncalled.length > 0) {
       for (const name of uncalled) mistakes.add(`${path}.${name} is a function, and not a schema; call it, as in \`z.string()\``);
-    } else if (definition.api >= 3 && isBare(schema)) {
+    } else if (isBare(schema)) {
       for (const [name, field] of Object.entries(schema)) checkDefined(field, `${path}.${name}`, mistakes);
     } else if (!isStandard(schema)) checkKeywords(schema, path, mistakes);
   });
+}
+
+/**
+ * Finds `.default(...).optional()`, as `.partial()` makes it. zod fills in such a field, so a patch would reset it.
+ * @type {(schema: any, path: string, mistakes: Mistakes, seen: Set<unknown>) => void}
+ */
+function checkOptionalDefaults(schema, path, mistakes, seen) {
+  if (seen.has(schema)) return;
+  seen.add(schema);
+  const def = schema?._zod?.def;
+  if (def?.type === "optional" && ofMissing(schema)?.value !== undefined) {
+    mistakes.add(`${path} is optional around a default, so a patch that leaves it out would reset it; remove the default, or \`.optional()\` or \`.partial()\``);
+    return;
+  }
+  for (const [name, field] of Object.entries((isBare(schema) ? schema : def?.shape) ?? {})) checkOptionalDefaults(field, `${path}.${name}`, mistakes, seen);
+  const parts = def?.type === "lazy" ? [schema._zod.innerType] : ZOD_PARTS.flatMap((key) => def?.[key] ?? []);
+  for (const part of parts) checkOptionalDefaults(part, path, mistakes, seen);
 }
 
 /**

@@ -1,8 +1,8 @@
 // Runs a module's named transactions. `actors/src/modules/transactions.rs` is the Rust side.
 
+import { readBody } from "./bodies.js";
 import { withClock } from "./clock.js";
 import { ContractError, fields, isPlain, kindOf, seal } from "./json.js";
-import { validate } from "./schema.js";
 import { isId, readSend, readTarget } from "./sends.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
@@ -21,7 +21,7 @@ import { isId, readSend, readTarget } from "./sends.js";
 export function participants(runner, name, body, now, isInvalid = false) {
   const transaction = runner.module.transactions[name];
   runner.enter(`the transaction ${name}`, "", "schema");
-  const checked = withClock(now, () => validate(transaction.schema, body));
+  const checked = withClock(now, () => readBody(transaction.schema, body, true));
   runner.enter(`the transaction ${name}`, "", "participants");
   if (checked.invalid || isInvalid) return { invalid: checked.invalid, participants: participantsOfInvalid(transaction, body) };
   const returned = transaction.participants(checked.value);
@@ -57,12 +57,13 @@ function readParticipant(returned) {
  * @param {unknown[]} states One for each entry that `participants` has returned.
  * @param {unknown} body
  * @param {Context} context
+ * @param {boolean} trims As for `readBody`.
  * @returns {Record<string, any>} `invalid`, `rejection` or `commands`.
  */
-export function transact(runner, name, states, body, context) {
+export function transact(runner, name, states, body, context, trims) {
   const transaction = runner.module.transactions[name];
   runner.enter(`the transaction ${name}`, "", "schema");
-  const checked = withClock(context.now, () => validate(transaction.schema, body));
+  const checked = withClock(context.now, () => readBody(transaction.schema, body, trims));
   if (checked.invalid) return checked;
   runner.enter(`the transaction ${name}`, "", "decide");
   const sealed = states.map((state, index) => seal(state, `the state of participant ${index}`));

@@ -79,7 +79,7 @@ export function isValidData(valid, type, data) {
  * @param {boolean} isOrdered Whether the order of keys matters.
  * @returns {boolean}
  */
-function isEqual(value, json, isOrdered) {
+export function isEqual(value, json, isOrdered) {
   if (typeof json !== "object" || json === null) return value === json;
   if (typeof value !== "object" || value === null || Object.getPrototypeOf(value) !== Object.getPrototypeOf(json)) return false;
   if (Array.isArray(json)) {

@@ -8,8 +8,13 @@ macro_rules! runtime_files {
 }
 pub(crate) const GLOBALS: &[(&str, &str)] = runtime_files!("clock.js", "globals.js");
 /// The extra globals of `api: 2` and `api: 3`.
-pub(crate) const GLOBALS_2: &[(&str, &str)] =
-    runtime_files!("intl.js", "search-params.js", "sort.js", "globals2.js");
+pub(crate) const GLOBALS_2: &[(&str, &str)] = runtime_files!(
+    "intl.js",
+    "search-params.js",
+    "sort.js",
+    "web.js",
+    "globals2.js"
+);
 pub(crate) const NATIVE: &[(&str, &str)] = runtime_files!("json.js", "native.js");
 pub(crate) const RUNTIME: &[(&str, &str)] = runtime_files!(
     "declared.js",
@@ -23,11 +28,17 @@ pub(crate) const RUNTIME: &[(&str, &str)] = runtime_files!(
     "strict.js",
     "load.js",
     "conversions.js",
+    "changes.js",
+    "json-checks.js",
+    "standard-checks.js",
     "states.js",
     "unchanged.js",
+    "older.js",
+    "bodies.js",
     "calls.js",
     "cron.js",
     "sends.js",
+    "made.js",
     "effects.js",
     "random.js",
     "rows.js",

@@ -293,14 +293,7 @@ fn start<'js>(
     let random_hex = move |count: u16| random.hex(count);
     let random_hex = Function::new(ctx.clone(), random_hex)?;
     let cache_bytes = limits.heap_bytes / CACHE_SHARE;
-    let arguments = (
-        module,
-        cache_bytes,
-        next_event,
-        random_hex,
-        limits.is_development,
-        is_repeat,
-    );
+    let arguments = (module, cache_bytes, next_event, random_hex);
     let exports: Object<'_> = start.call(arguments)?;
     exports.prop("values", values)?;
     // Freeze last, because libraries add registries to `globalThis` while loading.

@@ -1,9 +1,10 @@
-//! Parses, seals (checks and freezes), copies and serializes JSON in Rust. In JavaScript, this would dominate
+//! Parses, seals (checks and freezes), compares, copies and serializes JSON in Rust. In JavaScript, this would dominate
 //! a call's time.
 //!
 //! Invariant: each result equals that of the JavaScript implementation, which the SDK runs. Unusual values and
 //! all errors fall back to that implementation.
 
+mod compare;
 mod copy;
 mod descriptor;
 mod keys;
@@ -152,5 +153,9 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, exports: &Object<'js>) -> Result<Func
     export!("largestBytes", largest_bytes());
     export!("copyRow", copy_row(row, columns, sorts));
     export!("write", write(reply));
+    let changed_keys = Function::new(ctx.clone(), compare::changed_keys)?;
+    native.set("changedKeys", changed_keys)?;
+    let changed_range = Function::new(ctx.clone(), compare::changed_range)?;
+    native.set("changedRange", changed_range)?;
     Function::new(ctx.clone(), move || drop(Rc::clone(&values)))
 }

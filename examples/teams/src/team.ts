@@ -34,6 +34,8 @@ export const team = defineAggregate({
           : [{ type: "Added", data: { person, isOwner: person === state.owner } }],
     },
     Remove: {
+      // It is also the reply to a rejected `Join`.
+      internal: false,
       schema: { person: slug },
       decide: (state, body) => (state.members.includes(body.person) ? [{ type: "Removed", data: body }] : []),
     },

@@ -1,5 +1,7 @@
-// The SDK's runtime code. These functions return their argument unchanged, and exist only so that TypeScript checks it
-// against their declarations in `types/`.
+// The SDK's runtime code. The `define` functions return their argument unchanged, and exist only so that TypeScript checks
+// it against their declarations in `types/`.
+
+export { parseJson } from "../runtime/json.js";
 
 /** @type {<T>(aggregate: T) => T} */
 export const defineAggregate = (aggregate) => aggregate;

@@ -26,7 +26,7 @@ export const member = defineAggregate({
     Plan: { schema: plan, decide: (_, data) => [{ type: "Planned", data }] },
     Remind: { internal: true, decide: (state) => (state.email ? [{ type: "Reminded" }] : { rejection: "unknown" }) },
     Leave: { decide: () => [{ type: "Noted", data: { text: "bye" } }, { type: "Left" }] },
-    Note: { schema: note, decide: (_, data) => [{ type: "Noted", data }] },
+    Note: { internal: false, schema: note, decide: (_, data) => [{ type: "Noted", data }] },
   },
   events: {
     Applied: {
@@ -99,7 +99,7 @@ const Enrol = defineTransaction({ course, member }, {
 });
 
 export default defineModule({
-  api: 2,
+  api: 3,
   aggregates: { member, course },
   transactions: { Enrol },
   calls: {

@@ -14,10 +14,10 @@ function kit({ decide = accept, schema = count, event = {}, ...rest }: any = {})
   const counter = {
     initial: { n: 0 },
     rejections: { full: count },
-    commands: { Set: { schema, decide } },
+    commands: { Set: { schema, internal: false, decide } },
     events: { Set: { schema: count, evolve: (_: any, data: any) => data, ...event } },
   };
-  return testkit({ api: 1, aggregates: { counter }, ...rest });
+  return testkit({ api: 3, aggregates: { counter }, ...rest });
 }
 
 const set = (parts?: object, body: object = { n: 1 }) => kit(parts).aggregate("counter").when("Set", body);
@@ -39,13 +39,12 @@ test("a schema that a node refuses is refused", () => {
   for (const pattern of ["^(?!a)", "(?<=a)b", "(a)\\1"]) assert.throws(matching(pattern), /lookaround or a backreference/);
   for (const pattern of ["\\(?=", "[(?=]", "(?<name>a)", "\\\\1"]) matching(pattern)();
   assert.throws(() => kit({ schema: { required: "n" } }), /schema of aggregates.counter.commands.Set is invalid/);
-  assert.throws(() => kit({ schema: { $ref: "other.json" } }), /is invalid/);
+  assert.throws(() => kit({ schema: { $ref: "other.json" } }), /only use local references/);
 });
 
-test("the clock, random numbers and Node's globals are unavailable during a call, and back afterwards", () => {
+test("random numbers and Node's globals are unavailable during a call, and back afterwards", () => {
   const before = Object.getOwnPropertyDescriptors(globalThis);
-  assert.throws(running(() => Date.now()), /the current time is not available.*\(in `decide` of counter.Set\)/);
-  assert.throws(running(() => new Date()), /the current time is not available/);
+  assert.throws(() => set({ event: { evolve: () => ({ n: Date.now() }) } }), /the current time is not available.*\(in `evolve` of counter.Set\)/);
   assert.throws(running(() => Math.random()), /Math.random\(\) is not available/);
   assert.throws(running(() => "a".localeCompare("b")), /locale/);
   assert.throws(running(() => crypto.randomUUID()), /crypto is not defined/);
@@ -107,9 +106,9 @@ test("a scoped view keeps to the keys of its aggregate", () => {
 });
 
 test("a bundle gets nothing from the SDK but an identity function", () => {
-  const contents = 'import { defineModule } from "phalanx-sdk"; export default defineModule({ api: 1 });';
+  const contents = 'import { defineModule } from "phalanx-sdk"; export default defineModule({ api: 3 });';
   const { outputFiles } = buildSync({ stdin: { contents, resolveDir: "." }, bundle: true, minify: true, format: "esm", write: false });
-  assert.match(outputFiles[0]?.text ?? "", /^var (\w)=(\w)=>\2;var (\w)=\1\({api:1}\);export{\3 as default};\n$/);
+  assert.match(outputFiles[0]?.text ?? "", /^var (\w)=(\w)=>\2;var (\w)=\1\({api:3}\);export{\3 as default};\n$/);
 });
 
 test("a command cannot nest a state or an event beyond the limit, but a history can", () => {

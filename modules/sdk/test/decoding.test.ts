@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { test } from "node:test";
 
-import { defineAggregate, defineModule } from "phalanx-sdk";
+import { defineAggregate, defineModule, parseJson as bundled } from "phalanx-sdk";
 import { world } from "phalanx-sdk/testing";
 import { z } from "zod";
 
@@ -15,7 +15,7 @@ const log = defineAggregate({
 });
 const noted = (text: string) => [{ send: "log", id: "l", command: "Note", body: { text } }] as const;
 const notes = defineModule({
-  api: 2,
+  api: 3,
   aggregates: { log },
   inboxes: {
     framed: {
@@ -28,6 +28,9 @@ const notes = defineModule({
     },
     headers: { decode: () => null, map: (_body, headers) => noted(JSON.stringify(headers)) },
     events: { decode: ({ offset }) => ({ specversion: "1.0", source: "/s", id: "1", type: "t", offset }), map: () => noted("once") },
+    rounded: { decode: ({ value }) => JSON.parse(new TextDecoder().decode(value!)), id: (it) => it.id, map: (it) => noted(it.id) },
+    exact: { decode: ({ value, parseJson }) => parseJson(value!), id: (it) => it.id, map: (it) => noted(it.id) },
+    bundled: { decode: ({ value }) => bundled(value!), id: (it) => it.id, map: (it) => noted(it.id) },
     json: { id: () => "1", map: () => [] },
   },
 });
@@ -56,4 +59,14 @@ test("a decoded CloudEvent is identified by its source and id", () => {
   it.consume("events", {});
   it.receive("events", { source: "/s", id: "1", type: "t" });
   assert.deepEqual(it.state("log", "l").notes, ["once"]);
+});
+
+test("large ids stay apart with the exact parser, and fail the record without it", () => {
+  const ids = ["1500000000000000001", "1500000000000000002"];
+  for (const inbox of ["exact", "bundled"] as const) {
+    const it = world(notes);
+    for (const id of ids) it.consume(inbox, { value: `{"id": ${id}}` });
+    assert.deepEqual(it.state("log", "l").notes, ids);
+  }
+  assert.throws(() => world(notes).consume("rounded", { value: `{"id": "a", "of": [${ids[0]}]}` }), /beyond 2\^53 at \/of\/0.*parseJson/);
 });

@@ -7,7 +7,7 @@ const schema = { "~standard": { version: 1, vendor: "test", jsonSchema: { input:
 const records = (type) => ({ schema, decide: (_state, data) => [{ type, data }] });
 
 export default {
-  api: 2,
+  api: 3,
   calls: { keep: { endpoint: "archive", schema, request: (body) => ({ json: body }), response: () => ({ output: null }) } },
   transactions: {
     begin: {
@@ -19,7 +19,7 @@ export default {
   aggregates: {
     diary: {
       justifications: { operator: 1000 },
-      commands: { Begin: records("Begun"), Note: records("Noted") },
+      commands: { Begin: records("Begun"), Note: { ...records("Noted"), internal: false } },
       events: {
         Begun: {
           schema,

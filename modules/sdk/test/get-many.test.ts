@@ -11,7 +11,7 @@ const columns = { id: "text", n: "integer" } as const;
 const keys = (count: number) => Array.from({ length: count }, (_, at) => `n/${at}`);
 
 function moduleOf(Touched: (...all: any[]) => unknown, parts: object): any {
-  return { api: 2, aggregates: { note }, views: { notes: { key: "id", columns, on: { note: { Touched } }, ...parts } } };
+  return { api: 3, aggregates: { note }, views: { notes: { key: "id", columns, on: { note: { Touched } }, ...parts } } };
 }
 
 /** How often one event runs the handler. */
@@ -52,7 +52,7 @@ test("limits, scopes and the types of keys hold", () => {
 
 test("a private table has it too, with its own columns", () => {
   const module = defineModule({
-    api: 2,
+    api: 3,
     aggregates: { note },
     views: {
       notes: {

@@ -1,4 +1,4 @@
-// The globals of `api: 2`, compared with those of Node.js.
+// The globals of a module, compared with those of Node.js.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -8,7 +8,7 @@ import { testkit } from "phalanx-sdk/testing";
 function inModule<T>(code: () => T): T {
   const results: T[] = [];
   const lab = { commands: { Run: { decide: () => (results.push(code()), []) } } };
-  (testkit as any)({ api: 2, aggregates: { lab } }).aggregate("lab").when("Run");
+  (testkit as any)({ api: 3, aggregates: { lab } }).aggregate("lab").when("Run");
   return results[0] as T;
 }
 
@@ -82,4 +82,25 @@ test("a format that a library keeps works after the call, and Node's globals are
   const before = globals();
   assert.equal(inModule(() => new Intl.DateTimeFormat("en", { timeZone: "America/Lima" })).format(0), "12/31/1969");
   globals().forEach((it, at) => assert.equal(it, before[at]));
+});
+
+test("TextDecoder reads byte order marks and views as Node.js does", () => {
+  const bytes = Uint8Array.of(0, 0xef, 0xbb, 0xbf, 0xc3, 0xa9, 0x21);
+  const inputs = [bytes.subarray(1), new DataView(bytes.buffer, 4, 2), new Uint16Array(bytes.buffer, 4, 1), bytes.buffer, undefined];
+  const decoded = () => inputs.flatMap((it) => [new TextDecoder().decode(it), new TextDecoder("UTF8", { ignoreBOM: true }).decode(it)]);
+  assert.deepEqual(inModule(decoded), decoded());
+  for (const input of [Uint8Array.of(0xff), "text"]) assert.throws(() => inModule(() => new TextDecoder().decode(input as any)), { name: "TypeError" });
+});
+
+test("structuredClone copies as Node.js does", () => {
+  const bytes = Uint8Array.of(1, 2, 3, 4);
+  const value: any = {
+    views: [bytes.subarray(1), new DataView(bytes.buffer, 2), bytes.buffer, Float64Array.of(0.5)],
+    others: [new Date(7), /a/gu, new Map([[{ a: 1 }, new Set([1n])]]), Object("text"), new RangeError("far"), JSON.parse('{"__proto__": 1}')],
+  };
+  value.self = value;
+  const copy = inModule(() => structuredClone(value));
+  assert.deepEqual(copy, structuredClone(value));
+  assert.ok(copy.self === copy && copy.views[0].buffer === copy.views[2] && copy.views[2] !== bytes.buffer);
+  for (const part of [() => 1, Symbol(), new WeakMap()]) assert.throws(() => inModule(() => structuredClone([part])), { name: "DataCloneError" });
 });

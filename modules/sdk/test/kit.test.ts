@@ -115,7 +115,7 @@ test("a publication gets the state after each event", () => {
 test("a price is a multiple of a cent", () => {
   const schema = { type: "object", properties: { price: { multipleOf: 0.01 } } } as const;
   const priced = defineAggregate({ initial: {}, commands: { Price: { schema, decide: () => [] } }, events: {} });
-  const item = () => testkit({ api: 1, aggregates: { priced } }).aggregate("priced");
+  const item = () => testkit({ api: 3, aggregates: { priced } }).aggregate("priced");
   for (const price of [19.99, 0.07]) item().when("Price", { price }).thenEvents();
   item().when("Price", { price: 19.991 }).thenInvalid("/price");
 });

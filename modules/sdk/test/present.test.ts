@@ -18,8 +18,8 @@ const wallet = defineAggregate({
   presented,
   events,
 });
-const wallets = defineModule({ api: 2, aggregates: { wallet } });
-const shownBy = (parts: object): unknown => testkit({ api: 2, aggregates: { t: { initial, ...parts } } }).aggregate("t").presented();
+const wallets = defineModule({ api: 3, aggregates: { wallet } });
+const shownBy = (parts: object): unknown => testkit({ api: 3, aggregates: { t: { initial, ...parts } } }).aggregate("t").presented();
 
 // @ts-expect-error The result does not fit `presented`.
 defineAggregate({ initial, events, presented, present: (state) => ({ balance: String(state.balance), side: "own" }) });
@@ -42,8 +42,8 @@ test("the result passes through `presented`", () => {
 
 test("a missing or impure `present` throws", () => {
   for (const parts of [{ presented }, { present: undefined }]) assert.throws(() => shownBy(parts), /present must be a function/);
-  assert.throws(() => shownBy({ present() {} }), /returned undefined/);
-  assert.throws(() => shownBy({ present: () => Date.now() }), /not available here/);
+  assert.throws(() => shownBy({ presented, present() {} }), /returned undefined/);
+  assert.throws(() => shownBy({ presented, present: () => Date.now() }), /not available here/);
 });
 
 test("a plain schema drops the fields that it does not declare", () => {

@@ -56,7 +56,7 @@ defineTransaction({ cart }, { participants, decide: () => [{ send: "cart", id: "
 defineTransaction({ cart }, { participants, decide: () => ({ rejection: "late" }) });
 
 const product = defineModule({
-  api: 2,
+  api: 3,
   aggregates: { cart, stock },
   transactions: { Buy },
   calls: {
@@ -101,10 +101,10 @@ const product = defineModule({
 is<number | null | undefined>()(testkit(product).view("wanted").table("seen")[0]?.at, true);
 
 // Inference also works when no call has a schema.
-defineModule({ api: 2, calls: { ping: { endpoint: "a", request: (_, { key }) => ({ path: key }), response: ({ text }) => ({ output: text }) } } });
+defineModule({ api: 3, calls: { ping: { endpoint: "a", request: (_, { key }) => ({ path: key }), response: ({ text }) => ({ output: text }) } } });
 
 defineModule({
-  api: 2,
+  api: 3,
   aggregates: { cart },
   calls: {
     // @ts-expect-error A request has one body.
@@ -122,9 +122,9 @@ defineModule({
   },
 });
 // @ts-expect-error There is no such type of column.
-defineModule({ api: 2, views: { bad: { key: "id", columns: { id: "text" }, tables: { a: { key: "id", columns: { id: "string" } } } } } });
+defineModule({ api: 3, views: { bad: { key: "id", columns: { id: "text" }, tables: { a: { key: "id", columns: { id: "string" } } } } } });
 // @ts-expect-error The key is misspelt.
-defineModule({ api: 2, views: { bad: { key: "id", columns: { id: "text" }, keepErased: true } } });
+defineModule({ api: 3, views: { bad: { key: "id", columns: { id: "text" }, keepErased: true } } });
 // @ts-expect-error There is no such version.
 defineModule({ api: 4 });
 

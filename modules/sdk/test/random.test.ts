@@ -31,7 +31,7 @@ const Rotate = defineTransaction({ token }, {
   participants: () => [{ type: "token", id: "a" }],
   decide: (_states, _body, context) => [{ send: "token", id: "a", command: "Set", body: { id: context.uuid(), secret: context.randomHex(2) } }],
 });
-const tokens = defineModule({ api: 2, aggregates: { token }, transactions: { Rotate } });
+const tokens = defineModule({ api: 3, aggregates: { token }, transactions: { Rotate } });
 const fresh = testkit(tokens).aggregate("token");
 
 test("values are random unless a test fixes them", () => {

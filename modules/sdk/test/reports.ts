@@ -28,7 +28,7 @@ const record = (_: unknown, { id, sequence, time, principal, occurredAt }: Meta,
   rows.put({ id: `${id}/${sequence}`, principal, occurred: occurredAt !== null && Math.abs(time - occurredAt) < 600_000 ? 0 : occurredAt });
 
 export default defineModule({
-  api: 2,
+  api: 3,
   aggregates: { survey },
   views: {
     senders: {

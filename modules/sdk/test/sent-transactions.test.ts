@@ -26,7 +26,7 @@ const order = defineAggregate({
   commands: {
     Place: { schema: Seats, decide: (_state, data) => [{ type: "Placed", data }] },
     Plan: { schema: Seats, decide: (_state, data) => [{ type: "Planned", data }] },
-    End: { schema: End, decide: (_state, data) => [{ type: "Ended", data }] },
+    End: { internal: false, schema: End, decide: (_state, data) => [{ type: "Ended", data }] },
   },
   events: {
     Placed: {
@@ -42,7 +42,7 @@ const order = defineAggregate({
 });
 
 const hall = defineModule({
-  api: 2,
+  api: 3,
   aggregates: { seat, order },
   transactions: { TakeAll },
   inboxes: { shop: { id: (it) => it.id, map: ({ seats, retryable }) => [{ transaction: "TakeAll", body: { seats }, retryable }] } },

@@ -72,7 +72,7 @@ export const cart = defineAggregate({
 });
 
 export default defineModule({
-  api: 1,
+  api: 3,
   aggregates: { stock, cart },
   views: {
     stocks: { from: "stock", key: "id", columns: { id: "text", left: "integer" } },

@@ -1,7 +1,6 @@
-// The shorter forms and the stricter rules of `api: 3`, and the warnings for older modules.
+// The short forms of `api: 3`, and the checks of a definition.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { test } from "node:test";
 
 import { toStandardJsonSchema } from "@valibot/to-json-schema";
@@ -10,20 +9,12 @@ import { testkit, world } from "phalanx-sdk/testing";
 import * as v from "valibot";
 import { z } from "zod";
 
-import { load, warningsOf } from "../runtime/load.js";
+import { load } from "../runtime/load.js";
 import { Runner } from "../runtime/runner.js";
 import { uniqueValues } from "../runtime/unique.js";
+import { definition, kit, set } from "./one-type.js";
 import todos from "./todo.js";
 
-/** A module whose type `t` stores the body of `Set` as its state. */
-function definition({ api = 3, body = {}, data = {}, view, ...rest }: any = {}): any {
-  const commands = { Set: { schema: body, decide: (_: any, it: any) => [{ type: "Set", data: it }] } };
-  const events = { Set: { schema: data, evolve: (_: any, it: any) => it } };
-  return { api, aggregates: { t: { commands, events, ...rest } }, ...(view && { views: { rows: { from: "t", ...view } } }) };
-}
-
-const kit = (parts: object): any => testkit(definition(parts));
-const set = (parts: object, body: object) => kit(parts).aggregate("t").when("Set", body);
 const manifest = (parts: object) => load(definition(parts)).manifest;
 const refuses = (parts: object, message: RegExp) => assert.throws(() => kit(parts), message);
 const columns = (parts: object) => manifest(parts).views[0].columns.map((it: any) => `${it.name}: ${it.type}${it.isNullable ? "?" : ""}`);
@@ -41,7 +32,7 @@ test("the to-do list runs", () => {
 
 test("bare fields are validated, completed and described like an object's", () => {
   const body = { a: z.string(), b: z.int().optional(), c: z.boolean().default(true), d: z.object({ e: z.int() }).optional() };
-  set({ body }, { a: "x", other: 1 }).thenState({ a: "x", c: true });
+  set({ body }, { a: "x" }).thenState({ a: "x", c: true });
   set({ body }, {}).thenInvalid("/a");
   set({ body }, { a: "x", d: { e: "1" } }).thenInvalid("/d/e");
   assert.deepEqual(manifest({ body, data: body }), manifest({ body: z.object(body), data: z.object(body) }));
@@ -120,32 +111,6 @@ test("undefined is no schema and no function", () => {
   for (const key of ["state", "erase"]) refuses({ [key]: undefined }, new RegExp(`t.${key} is undefined`));
 });
 
-const cents = z.object({ price: z.number().transform((euros) => euros * 100).pipe(z.int()) });
-
-test("a schema that converts twice fails the command, but no replay", () => {
-  assert.throws(() => set({ body: cents, data: cents }, { price: 1.5 }), /event `Set` of t changes \/price at every pass/);
-  set({ body: cents, data: { price: z.int() } }, { price: 1.5 }).thenState({ price: 150 });
-  set({ data: { name: z.string().trim(), n: z.int().default(1) } }, { name: " a " }).thenState({ name: "a", n: 1 });
-  const events = { Set: { schema: cents, evolve: (_: any, it: any) => it }, Old: { replace: () => [{ type: "Set", data: { price: 1 } }] } };
-  kit({ events }).aggregate("t").given({ type: "Old" }).thenState({ price: 100 });
-});
-
-test("an older module that converts twice gets a warning", async () => {
-  const warned = once(process, "warning");
-  set({ api: 2, body: cents, data: cents }, { price: 1.5 }).thenState({ price: 15_000 });
-  assert.match((await warned)[0].message, /changes \/price at every pass/);
-});
-
-test("a body loses the fields that its plain schema does not list", () => {
-  const body = { properties: { name: { type: "string" }, free: { type: "object" }, inner: { properties: { a: {} } } } };
-  const sent = { name: "Ada", salary: 1, free: { x: 1 }, inner: { a: 1, b: 2 } };
-  set({ body }, sent).thenState({ name: "Ada", free: { x: 1 }, inner: { a: 1 } });
-  set({ body: { ...body, additionalProperties: true } }, { salary: 1 }).thenState({ salary: 1 });
-  set({ body: { ...body, additionalProperties: false } }, sent).thenInvalid("");
-  set({ body: { type: "object" } }, sent).thenState(sent);
-  set({ api: 2, body }, sent).thenState(sent);
-});
-
 test("columns are compared with the state", () => {
   const state = { name, ratio: z.number().default(0), note: z.string().optional() };
   refuses({ state, view: { columns: { nmae: "text" } } }, /`nmae`, which is not a field of t; did you mean `name`/);
@@ -175,14 +140,6 @@ test("all mistakes are named at once", () => {
   assert.throws(() => kit({ ...parts, api: 2 }), lines({}));
   const more = { data: { requried: [] }, erase: undefined };
   assert.throws(() => kit({ ...parts, ...more }), lines(more));
-});
-
-test("older modules load, with warnings", () => {
-  const parts = { body: { name, requried: [] }, erase: undefined, initial: { name: "" }, view: { key: "id", columns: { id: "text", nmae: "text" } } };
-  for (const api of [1, 2]) {
-    const warnings = warningsOf(load(definition({ ...parts, api })).module);
-    assert.match(warnings.join("\n"), /^.*is a Standard Schema.*\n.*`requried`.*\n.*erase is undefined.*\n.*`nmae`.*$/);
-  }
 });
 
 test("the short forms are typed", () => {
@@ -228,75 +185,32 @@ test("an older module is told that a list of rejections needs api 3", () => {
 });
 
 test("an older module cannot use the short form of a view", () => {
-  const t = defineAggregate({ initial: { name: "" } });
-  assert.throws(() => testkit(defineModule({ api: 2, aggregates: { t }, views: { names: { from: "t" } } })), /views.names.(key|columns)/);
-});
-
-test("a time in seconds, or a delay in place of a time, gets a warning in an older module", () => {
-  const now = Date.parse("2030-01-01T00:00:00Z");
-  const warnings: string[] = [];
-  const run = (effect: object, at = now) => {
-    const events = { Set: { schema: {}, evolve: () => ({}), effects: () => [effect] } };
-    const runner = new Runner(load(definition({ api: 2, events })).module, () => "", { warn: (it) => warnings.push(it) });
-    for (const _ of [1, 2]) runner.decide("t", {}, "Set", {}, { id: "a", sequence: 0, now: at, principal: null, occurredAt: null });
-    return warnings.splice(0).join("\n");
-  };
-  assert.match(run({ timer: "due", at: now / 1000 + 60, command: "Set" }), /^the timer `due` of t is set to a time in 1970.*milliseconds[^\n]*$/);
-  assert.match(run({ eraseAt: 86_400_000 }), /^`eraseAt` of t is set/);
-  for (const at of [0, now - 86_400_000, now + 1]) assert.equal(run({ timer: "due", at, command: "Set" }), "");
-  assert.equal(run({ eraseAt: null }), "");
-  assert.equal(run({ timer: "due", at: 60_000, command: "Set" }, 0), "");
-});
-
-test("a time in seconds fails the command, also while the kit's clock is in 1970", () => {
-  const timer = (at: (now: number) => number, now: number, api = 3) => {
-    const effects = (_state: any, _data: any, context: any) => [{ timer: "due", at: at(context.now), command: "Set" }];
-    return kit({ api, events: { Set: { schema: {}, evolve: () => ({}), effects } } }).aggregate("t").when("Set", {}, { now });
-  };
-  const real = Date.parse("2030-01-01T00:00:00Z");
-  for (const now of [0, 5000, real]) {
-    assert.throws(() => timer((it) => Math.floor((it + 60_000) / 1000), now), /the timer `due` of t is set to a time in 1970.*milliseconds/);
-    for (const at of [() => 0, (it: number) => it, (it: number) => it + 60]) assert.equal(timer(at, now).effects.length, 1);
-  }
-  assert.throws(() => timer(() => 60_000, real), /in 1970.*in `effects` of t.Set/);
-  assert.equal(timer(() => 60_000, 0).effects.length, 1);
-  assert.equal(timer((it) => it / 1000 + 60, 0, 2).effects.length, 1);
-});
-
-test("a new state must fit its schema, but a replay and a production node do not check", () => {
-  const state = { n: z.int().max(10).default(0), place: z.object({ x: z.int() }).optional() };
-  const plain = { properties: { n: { type: "integer", default: 0 } }, required: ["n"] };
-  const cases: [object, object, RegExp][] = [
-    [state, { n: 8.5 }, /the state after `Set` violates its schema at \/n: .*\(in `state` of t\)/],
-    [state, { n: 11 }, /violates its schema at \/n: .*10/],
-    [state, { n: 1, other: null }, /has \/other, which its schema does not declare/],
-    [state, { n: 1, place: { x: 1, y: 2 } }, /has \/place\/y,/],
-    [z.object(state), {}, /lacks \/n/],
-    [plain, { n: 8.5 }, /violates its schema at \/n/],
-    [plain, {}, /violates its schema at \/n/],
-    [plain, { n: 1, other: 1 }, /has \/other,/],
-  ];
-  const context = { id: "a", sequence: 0, now: 0, principal: null, occurredAt: null };
-  for (const [schema, body, message] of cases) {
-    assert.throws(() => set({ state: schema }, body), message);
-    kit({ state: schema }).aggregate("t").given({ type: "Set", data: body }).thenState(body);
-    assert.deepEqual(new Runner(load(definition({ state: schema })).module, () => "").decide("t", {}, "Set", body, { ...context }).state, body);
-  }
-  set({ state }, { n: 10, place: { x: 1 } }).thenState({ n: 10, place: { x: 1 } });
-  for (const open of [z.looseObject(state), { ...plain, additionalProperties: true }]) set({ state: open }, { n: 1, other: 1 }).thenState({ n: 1, other: 1 });
-  set({ api: 2, state: z.object(state) }, { n: 11 }).thenState({ n: 11 });
-});
-
-test("a field that an event's schema drops gets a warning", () => {
-  const warnings: string[] = [];
-  const runner = new Runner(load(definition({ data: { name } })).module, () => "", { warn: (it) => warnings.push(it) });
-  for (const body of [{}, { name: "Ada", note: undefined }, { note: "x" }, { note: "y" }]) {
-    runner.decide("t", {}, "Set", body, { id: "a", sequence: 0, now: 0, principal: null, occurredAt: null });
-  }
-  assert.match(warnings.join("\n"), /^the schema of the event `Set` of t drops \/note[^\n]*$/);
+  assert.throws(() => kit({ api: 2, view: {} }), /views.rows.(key|columns)/);
 });
 
 test("a schema without a JSON Schema gets advice", () => {
   refuses({ data: { price: z.number().transform((it) => it * 100) } }, /has no JSON Schema.*keep the transform on the command/);
   refuses({ body: { at: z.coerce.date() } }, /has no JSON Schema.*z.iso.datetime/);
+});
+
+test("a column is nullable unless the schema supplies its field", () => {
+  const state = { caught: z.string().optional().catch(""), noted: z.string().optional().meta({ default: "" }), filled: name.optional() };
+  for (const schema of [state, z.object(state)]) assert.deepEqual(columns({ state: schema, view: {} }), ["id: text", "caught: text?", "noted: text?", "filled: text"]);
+});
+
+test("an optional field around a default is refused, in a body and in an event", () => {
+  const patch = z.object({ name, note: z.string() }).partial();
+  refuses({ body: patch }, /^[^\n]*commands.Set.schema.name is optional around a default[^\n]*$/);
+  refuses({ data: { all: z.array(z.lazy(() => patch)) } }, /events.Set.schema.all.name is optional around a default/);
+  refuses({ body: { name: name.nullish() } }, /schema.name is optional/);
+  kit({ body: { a: z.string().optional().default(""), b: z.string().optional().catch(""), c: z.object({ name }).optional() }, state: patch });
+});
+
+test("valibot's actions that keep the type need no JSON Schema", () => {
+  const code = toStandardJsonSchema(v.pipe(v.string(), v.trim(), v.toUpperCase(), v.check((it) => it !== "NO"), v.regex(/^\w+$/i), v.brand("Code")));
+  const parts = { body: { code }, data: { code }, state: { code }, initial: { code: "A" } };
+  set(parts, { code: " ab " }).thenState({ code: "AB" });
+  set(parts, { code: "no" }).thenInvalid("/code");
+  assert.equal(manifest(parts).aggregates[0].events[0].schema.properties.code.type, "string");
+  refuses({ data: { size: toStandardJsonSchema(v.pipe(v.string(), v.transform((it) => it.length))) } }, /has no JSON Schema/);
 });

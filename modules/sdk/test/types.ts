@@ -111,7 +111,7 @@ const relay = defineAggregate({
   initial: { mode: "off" },
   rejections: { stuck: mode },
   commands: {
-    Start: { decide: () => [{ type: "Set", data: { mode: "on" } }] },
+    Start: { internal: false, decide: () => [{ type: "Set", data: { mode: "on" } }] },
     Set: { schema: mode, decide: () => ({ rejection: "stuck", mode: "on" }) },
   },
   events: {
@@ -125,7 +125,7 @@ const relay = defineAggregate({
   erase: () => [{ erase: "relay", id: "next", done: { command: "Start" } }],
 });
 defineModule({
-  api: 1,
+  api: 3,
   aggregates: { relay },
   publications: { modes: { events: { mode }, on: { relay: { Set: () => ({ type: "mode", data: { mode: "on" } }) } } } },
 });
@@ -137,7 +137,7 @@ export const command: CommandOf<typeof stock> = { command: "Take" };
 export const send: Send<typeof stock> = { send: "stock", id: "a", command: "Take", body: { count: "1" } };
 
 defineModule({
-  api: 1,
+  api: 3,
   aggregates: { cart, lamp },
   views: {
     good: {
@@ -196,7 +196,7 @@ defineModule({
 });
 
 // @ts-expect-error There is no such type of column.
-defineModule({ api: 1, views: { bad: { key: "id", columns: { id: "string" } } } });
+defineModule({ api: 3, views: { bad: { key: "id", columns: { id: "string" } } } });
 
 const kit = testkit(shop);
 // @ts-expect-error There is no such aggregate.

@@ -57,6 +57,6 @@ test("the order of keys that decide has chosen is kept", () => {
 
 test("a schema that changes the body in place runs twice, like one that copies it", () => {
   const schema = z.preprocess((body: any) => Object.assign(body, { ml: body.ml * 1000 }), z.object({ ml: z.number() }));
-  assert.deepEqual(sharing(schema, undefined, 2)({ ml: 2 }), { ml: 2_000_000 });
+  assert.throws(() => sharing(schema, undefined, 2)({ ml: 2 }), /converted twice/);
   assert.throws(() => sharing({ part: schema })({ part: { ml: 2 } }), /converted twice/);
 });

@@ -15,7 +15,7 @@ const user = defineAggregate({
   commands: {
     Name: { schema: names, decide: (_, data) => [{ type: "Named", data }] },
     Share: { decide: () => [{ type: "Shared" }] },
-    Note: { schema: reason, decide: (_, body) => [{ type: "Named", data: { names: [body.reason] } }] },
+    Note: { internal: true, schema: reason, decide: (_, body) => [{ type: "Named", data: { names: [body.reason] } }] },
     Refuse: { decide: () => ({ rejection: "value-taken", reason: "own" }) },
   },
   events: {
@@ -33,7 +33,7 @@ const Rename = defineTransaction({ user }, {
   decide: (_, { steps }) => steps.map(([id, name]) => ({ send: "user" as const, id, command: "Name" as const, body: { names: [name] } })),
 });
 const users = defineModule({
-  api: 2,
+  api: 3,
   aggregates: { user, admin: user },
   transactions: { Rename },
   inboxes: { crm: { id: () => 1, map: () => [{ send: "user", id: "c", command: "Name", body: { names: ["ada"] }, retryable: ["value-taken"] }] } },
@@ -71,7 +71,7 @@ test("null and undefined in a list are ignored, and do not count towards the lim
     commands: { Name: { schema: names, decide: (_, data) => [{ type: "Named", data }] } },
     events: { Named: { schema: names, evolve: (_, data) => data } },
   });
-  const site = world(defineModule({ api: 2, aggregates: { user: sparse } }));
+  const site = world(defineModule({ api: 3, aggregates: { user: sparse } }));
   site.send("user", "a", "Name", { names: [..."abcdefghijklmnop"] }).thenAccepted();
   site.send("user", "b", "Name", { names: [] }).thenAccepted();
   site.send("user", "b", "Name", { names: ["p"] }).thenRejected("value-taken");
@@ -95,12 +95,12 @@ test("effects and inboxes are rejected too", () => {
 
 test("a function must succeed on the resulting state only", () => {
   const nameWith = (name: unknown) =>
-    testkit({ api: 2, aggregates: { user: { ...user, unique: { name } } } }).aggregate("user").given({ type: "Shared" }).when("Name", { names: ["ada"] });
+    testkit({ api: 3, aggregates: { user: { ...user, unique: { name } } } }).aggregate("user").given({ type: "Shared" }).when("Name", { names: ["ada"] });
   nameWith((state: any) => state.names[0].toLowerCase());
   nameWith(() => undefined);
   assert.throws(() => nameWith("name"), /unique.name must be a function/);
   assert.throws(() => nameWith(() => 7), /returned a number \(in `unique` of user.name\)/);
-  assert.throws(() => nameWith(() => [null, false]), /each value must be a string/);
+  assert.throws(() => nameWith(() => [null, true]), /each value must be a string/);
   assert.throws(() => nameWith(() => Array.from({ length: 17 }, String)), /the limit is 16/);
   assert.throws(() => nameWith(() => String(Date.now())), /not available here/);
 });

@@ -23,7 +23,7 @@ function withAda() {
 function having(effects: (state: number[]) => object[], rest = {}): { api: number } {
   const commands = { Go: { decide: () => [{ type: "Gone", data: { at: Date.now() } }] } };
   const events = { Gone: { schema: { type: "object" }, evolve: (state: number[], { at }: any) => [...state, at], effects } };
-  return { api: 2, ...{ aggregates: { a: { initial: [], commands, events } }, ...rest } };
+  return { api: 3, ...{ aggregates: { a: { initial: [], commands, events } }, ...rest } };
 }
 
 test("a timer fires at its time and not before, and setting it again replaces it", () => {

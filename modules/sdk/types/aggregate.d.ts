@@ -64,7 +64,7 @@ export type EventOf<A> = OneEvent<EventsOf<A>>;
 export type CommandOf<A> = OneCommand<TypesOf<A>["commands"]>;
 /**
  * Checks a command for another aggregate: `{send: "seat", id, command: "Hold", body} satisfies Send<typeof seat>`.
- * Under `api: 3`, only a type of another module needs this. Two aggregates cannot use it for each other.
+ * Only a type of another module needs this. Two aggregates cannot use it for each other.
  */
 export type Send<A> = { send: string; id: string; done?: Literals; rejected?: Literals } & CommandOf<A>;
 
@@ -77,7 +77,7 @@ type WithCode<Name, Body> = {
 
 /** The command that Phalanx sends back to this aggregate when an effect is done, or when it is rejected. */
 interface Replies<Bodies> {
-  done?: OneCommand<Bodies>;
+  done?: OneCommand<Bodies> & { field?: never };
   rejected?: (OneCommand<Bodies> & { field?: never }) | { [Name in keyof Bodies]: WithCode<Name, Bodies[Name]> }[keyof Bodies];
 }
 
@@ -149,7 +149,7 @@ interface CommandDefinition<S, Schema, Outcome> {
   description?: string;
   /** The body's schema. Without one, the body is empty. */
   schema?: Schema & FieldsSchema;
-  /** If `true`, only effects may send this command, and clients may not. */
+  /** If `true`, only effects may send this command, and clients may not. A command that is named in `done` or `rejected` must say it. */
   internal?: boolean;
   decide: (state: S, body: NoInfer<Output<Schema>>, context: Context & Random) => Outcome;
 }
@@ -166,7 +166,7 @@ interface StoredEvent<Schema> {
 interface LiveEvent<S, Data, Effects, Names> {
   evolve: (state: NoInfer<S>, data: NoInfer<Data>) => Returns<Names, S>;
   /** Returns the effects that this event sets off. `state` is the state after the event. */
-  effects?: (state: NoInfer<S>, data: NoInfer<Data>, context: Context) => Returns<Names, readonly Effects[] | undefined>;
+  effects?: (state: NoInfer<S>, data: NoInfer<Data>, context: Context) => Returns<Names, readonly Effects[]>;
   /** Recomputes the event's data from the preceding state, for what-if queries. */
   reconsider?: (state: NoInfer<S>, data: NoInfer<Data>) => Returns<Names, Data | undefined>;
   replace?: never;
@@ -195,13 +195,13 @@ export interface Definition<
   Code extends string = never,
 > {
   description?: string;
-  /** Types and documents the state. Under `api: 3`, its defaults stand in for `initial`, and `phalanx dev` and the test kit validate new states. */
+  /** Types and documents the state. Its defaults stand in for `initial`, and a command fails if it makes the state violate it. */
   state?: StateSchema & (StandardSchema<unknown, unknown> | JsonSchema);
   initial?: IfTyped<StateSchema, NoInfer<Frozen<Output<StateSchema>>>, Initial>;
   /**
    * Pure functions that each return up to 16 unique values of a state. A command is rejected with `value-taken` if
-   * another aggregate of this type already holds one of the values. Null and undefined are ignored, even in a list.
-   * Under `api: 3`, so are `""` and `false`.
+   * another aggregate of this type already holds one of the values. Null, undefined, `""` and `false` are ignored,
+   * even in a list.
    */
   unique?: Record<UniqueName, (state: NoInfer<Frozen<State<Initial, StateSchema>>>, id: string) => UniqueValue | readonly UniqueValue[]>;
   /**
@@ -221,7 +221,7 @@ export interface Definition<
   stateVersion?: number;
   /** The reasons that a client may give for reading the state directly, each with a rate limit in reads per second. */
   justifications?: Record<string, number | { perSecond: number; description?: string }>;
-  /** The schema of each rejection's fields, by its code. Under `api: 3`, a list of codes declares rejections without fields. */
+  /** The schema of each rejection's fields, by its code. A list of codes declares rejections without fields. */
   rejections?: Rejections & (Record<string, FieldsSchema> | readonly Code[]);
   commands?: Record<CommandName, unknown> & {
     [Name in keyof Commands]: CommandDefinition<

@@ -13,9 +13,8 @@ export type { CloudEvent, SourceRecord, Transact, Transaction, TransactionContex
 export type { Column, ForeignEvents, ManyRows, Meta, Row } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
-type ApiVersion = 1 | 2 | 3;
 /** Messages about mistakes take the place of `api`, so that `tsc` prints them. */
-type ApiOr<Api, Messages> = [Messages] extends [never] ? Api : Messages;
+type ApiOr<Messages> = [Messages] extends [never] ? 3 : Messages;
 
 /** The members that `Module` and `WrittenModule` share. */
 interface Members<Aggregates, Publications, Calls, InboxName extends string, Transactions> {
@@ -34,7 +33,7 @@ interface Members<Aggregates, Publications, Calls, InboxName extends string, Tra
 /** What `defineModule` returns. `Views` has all columns of each view, and `Tables` those of its private tables. */
 export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}, InboxName extends string = never, Transactions = {}>
   extends Members<Aggregates, Publications, Calls, InboxName, Transactions> {
-  api: ApiVersion;
+  api: 3;
   views?: {
     [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>> & NoInfer<StateSource<Aggregates, Views[Name]>>;
   } & ViewTables<Tables>;
@@ -44,7 +43,7 @@ export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}
 interface WrittenModule<Api, Aggregates, Views, Publications, Calls, InboxName extends string, Transactions>
   extends Members<Aggregates, Publications, Calls, InboxName, Transactions> {
   /**
-   * The version of the module API. Use 3, which has shorter forms and stricter checks than 2.
+   * The version of the module API, which is 3.
    *
    * A type error here is a mistake elsewhere in the module, and its text says where.
    */
@@ -64,6 +63,12 @@ type AnyName = string & {};
 type ViewColumns<Aggregates, Written, From, Keys> = {
   [Name in keyof Written]: AllColumns<Aggregates, Written[Name], OptionOf<From, Name>, OptionOf<Keys, Name>>;
 };
+
+/**
+ * Parses JSON, or its UTF-8 bytes. An integer beyond ±(2^53 − 1) becomes a string of its digits, where `JSON.parse` would
+ * round it.
+ */
+export function parseJson(json: Uint8Array | string): any;
 
 /** Infers the types of an aggregate's functions from its schemas. It returns its argument. */
 export function defineAggregate<
@@ -110,14 +115,13 @@ export function defineModule<
   Calls = {},
   InboxName extends string = never,
   Transactions extends Record<string, AnyTransaction> = {},
-  Api extends ApiVersion = ApiVersion,
   const Written = {},
   const From = {},
   const Keys = {},
   Whole = unknown,
 >(
   module: WrittenModule<
-    ApiOr<Api, NoInfer<[Api] extends [3] ? Mistakes<Whole, Aggregates, Transactions, Calls> : never>>,
+    ApiOr<NoInfer<Mistakes<Whole, Aggregates, Transactions, Calls>>>,
     Aggregates,
     WrittenViews<Aggregates, Written, Tables, From, Keys> & ViewTables<Tables>,
     Publications, Calls, InboxName, Transactions

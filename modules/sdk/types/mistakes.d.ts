@@ -1,4 +1,4 @@
-// The mistakes that `defineModule` finds in what a module's functions return. Only it knows all aggregates, and the `api`.
+// The mistakes that `defineModule` finds in what a module's functions return. Only it knows all aggregates.
 //
 // A check is a union of messages, or `never`. A name that TypeScript knows only as `string` is not checked. Some checks
 // repeat those of `defineAggregate`, whose errors are long, and which misses them where no command or no event has a schema.
@@ -134,6 +134,13 @@ type InCancel<Effect, Events, Name = Exclude<Literal<Get<Effect, "cancel">>, Tim
   ? `no event sets the timer '${Name}'. If an earlier version did, write: '${Name}' as string`
   : never;
 
+/** A reply must say whether clients may send it too. */
+type InReply<Effect, Commands, Name = Literal<Get<Get<Effect, "done" | "rejected">, "command">>> = Name extends keyof Commands & string
+  ? "internal" extends keyof Commands[Name]
+    ? never
+    : `the reply '${Name}' needs internal: true, or internal: false if clients may send it too`
+  : never;
+
 type SchemaOf<Event> = Event extends { schema: infer Schema } ? Schema : unknown;
 
 type InEvent<Event, Events> = Event extends { type: infer Name }
@@ -162,9 +169,10 @@ type InAggregate<Type extends string, Written, T, To, Commands = Part<Written, "
       [Name in Names<Events>]:
         | At<`${Type}.${Name}.evolve`, Compare<"the state", Result<Get<Events, Name>, "evolve">, Declared<T, "state">>>
         | At<`${Type}.${Name}.effects`, InEffect<Items<Result<Get<Events, Name>, "effects">>, To, Type>>
+        | At<`${Type}.${Name}.effects`, InReply<Items<Result<Get<Events, Name>, "effects">>, Commands>>
         | At<`${Type}.${Name}.effects`, InCancel<Items<Result<Get<Events, Name>, "effects">>, Events>>;
     }>
-  | At<`${Type}.erase`, InEffect<Items<Result<Written, "erase">>, To, Type>>;
+  | At<`${Type}.erase`, InEffect<Items<Result<Written, "erase">>, To, Type> | InReply<Items<Result<Written, "erase">>, Commands>>;
 
 /** The columns of a `from` view without `row` must be fields of the state. `WrittenView` checks those of a list. */
 type InColumns<View, Aggregates, Type = Get<View, "from">, Columns = Exclude<Get<View, "columns">, readonly unknown[]>> = Type extends keyof Aggregates & string

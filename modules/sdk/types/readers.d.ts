@@ -145,7 +145,7 @@ export type OptionOf<Options, Name> = Name extends keyof Options ? Options[Name]
 /** The columns of a view, of which `Written`, `Type` and `Key` are the options `columns`, `from` and `key`. */
 export type AllColumns<Aggregates, Written, Type, Key> = ColumnsOf<Written, SourceState<Aggregates, Type>, Key>;
 
-/** A view as `defineModule` takes it. Under `api: 3`, one with `from` may omit `key`, and omit `columns` or list their names. */
+/** A view as `defineModule` takes it. One with `from` may omit `key`, and omit `columns` or list their names. */
 export type WrittenView<Aggregates, Written, Type, Key, Tables, Cs = AllColumns<Aggregates, Written, Type, Key>> = {
   /** Each column's type. With `from`, it may be a list of the state's fields, and is all of them by default. */
   columns?: Written & NoInfer<Written extends readonly unknown[] ? readonly (keyof SourceState<Aggregates, Type> | keyof KeyColumn<Key>)[] : Columns>;

@@ -28,7 +28,7 @@ export interface JsonSchema {
 
 /**
  * The schema of a command's body, an event's data or a rejection's fields. It must describe an object.
- * Under `api: 3` it may be bare fields, such as `{title: z.string()}`.
+ * It may be bare fields, such as `{title: z.string()}`.
  */
 export type FieldsSchema = StandardSchema<object, object> | JsonSchema;
 
@@ -86,4 +86,12 @@ type Literal = "" | (string & {}) | 0 | (number & {}) | boolean | null | undefin
  * `T` as a return type that preserves literal types. TypeScript checks parameterless functions and `map` callbacks
  * before it infers `Names`, and would otherwise widen the literals that they return.
  */
-export type Returns<Names, T> = NoInfer<T> | ([Names] extends [never] ? Literals : never);
+export type Returns<Names, T> = NoInfer<T> | Pending<Names> | ([Names] extends [never] ? readonly Item[] | { readonly [key: string]: Field } : never);
+
+/** Keeps literals from widening while `Names` is unknown, and then vanishes. So a generic call infers nothing from it. */
+type Pending<Names> = [Names] extends [PropertyKey] ? never : string | number | readonly Pending<Names>[] | { readonly [key: string]: Pending<Names> };
+
+// A `map` callback keeps its strings only if a literal type is expected. But given one, `reduce(..., 0)` infers that its
+// sum is always 0. So numbers have none, and nor do the texts at the top of a state.
+type Field = string | number | boolean | null | undefined | readonly Item[] | { readonly [key: string]: Item };
+type Item = Exclude<Literal, number> | number | readonly Item[] | { readonly [key: string]: Item };

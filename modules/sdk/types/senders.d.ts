@@ -38,6 +38,11 @@ export interface SourceRecord {
   readonly time: number | null;
 }
 
+interface ExactParser {
+  /** Parses JSON, or its UTF-8 bytes, and gives an integer beyond ±(2^53 − 1) as a string of its digits. */
+  readonly parseJson: (json: Uint8Array | string) => any;
+}
+
 /** The request's headers, keyed by lower-case name. Headers with credentials or signatures are left out. */
 type Headers = Readonly<Record<string, string>>;
 
@@ -52,11 +57,12 @@ export interface Inbox<Aggregates> {
   description?: string;
   /**
    * Reads a record of a Kafka or NATS source, in place of the JSON parser. `id` and `map` receive the result.
-   * `undefined` ignores the record, and a throw parks it. It is never called for an HTTP request.
+   * `undefined` ignores the record. A throw parks it, and so does a result with an integer beyond ±(2^53 − 1). It is
+   * never called for an HTTP request.
    *
    * Without `id`, a result with `specversion` is identified as a CloudEvent, and any other by the record's offset.
    */
-  decode?: (record: SourceRecord) => unknown;
+  decode?: (record: SourceRecord & ExactParser) => unknown;
   /**
    * Returns the id by which duplicate events are detected. If it returns `undefined`, an HTTP request is refused,
    * whereas a message from a Kafka or NATS source is identified by its offset. Without this function, the inbox
@@ -90,7 +96,7 @@ export interface TransactionDefinition<Aggregates, Schema, Rejections, Participa
   description?: string;
   /** The body's schema. Without one, the body is empty. */
   schema?: Schema & FieldsSchema;
-  /** The schema of each rejection's fields, by its code. Under `api: 3`, a list of codes declares rejections without fields. */
+  /** The schema of each rejection's fields, by its code. A list of codes declares rejections without fields. */
   rejections?: Rejections & (Record<string, FieldsSchema> | readonly Code[]);
   /** Returns the aggregates that take part. Declare this before `decide`, whose types are inferred from it. */
   participants: (body: NoInfer<Output<Schema>>) => Participants;

@@ -17,7 +17,7 @@ export default {api: 3, aggregates: {member: {
     initial: {email: null, notes: [], onErase: []},
     unique: {email: (state) => state.email},
     commands: {
-        Do: {schema: {type: 'object'}, decide: (state, data) => [{type: 'Did', data}]},
+        Do: {internal: false, schema: {type: 'object'}, decide: (state, data) => [{type: 'Did', data}]},
         Ignore: {decide: () => []},
     },
     events: {Did: {
@@ -187,7 +187,7 @@ fn an_erasure_that_resuming_would_repeat_is_named_and_can_be_discarded() {
     act(http, "diary", json!({"note": "dear diary"}));
     act(http, "ada", json!({"set": {"onErase": erases("diary")}}));
     act(http, "boss", json!({"effects": erases("ada")}));
-    act(http, "timed", json!({"effects": [{"eraseAt": 1}]}));
+    act(http, "timed", json!({"effects": [{"eraseAt": 0}]}));
     act(http, "scheduled", json!({}));
     let later = Request::new("POST", "/v1/aggregates/member/scheduled/erase?delay=1ms");
     assert_eq!(http.send(&later).status, 202);

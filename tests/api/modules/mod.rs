@@ -6,6 +6,7 @@ mod access;
 mod backup;
 mod bills;
 mod calls;
+mod checks;
 mod cluster_plan;
 mod commands;
 mod cron;

@@ -159,7 +159,7 @@ fn only_the_log_says_why_a_transaction_an_effect_or_an_erasure_has_failed() {
             decide: ([state]) => fail(`Peeked${state.total}`)}};
         t.events.ReminderSet.effects = (state) => [{send: 'tally', id: 'b', command: `Sent${state.total}`}];
         t.erase = (state) => state.total === 5 ? fail(`Erased${state.total}`)
-            : [{timer: 'ring', at: 1, command: 'Remind'}];";
+            : [{timer: 'ring', at: 0, command: 'Remind'}];";
     site.deploy("tally", &tally("tally", &format!("{SUM} {statements}")));
     site.add("tally/a", 5);
     site.add("tally/b", 6);

@@ -85,13 +85,12 @@ fn a_policy_filters_on_a_column_with_capitals() {
 }
 
 #[test]
-fn a_body_loses_undeclared_fields_and_an_empty_value_is_not_unique() {
+fn an_empty_value_is_not_unique() {
     let site = serving(&[]);
     let unique = "task.unique = {owner: (state) => state.ownerName};";
     site.deploy("tasks", &patched(TASKS, unique));
     for task in ["task/a", "task/b"] {
-        site.run(task, "Set", json!({"isDone": true, "salary": 1}));
-        assert_eq!(site.state(task).get("salary"), None);
+        site.run(task, "Set", json!({"isDone": true}));
     }
     let set = |task| command(task, "Set", json!({"ownerName": "Ada"}));
     site.ok(&set("task/a"));

@@ -18,7 +18,7 @@ export default {api: 3,
         unique: {email: (state) => state.email && normalize(state.email), handle: (state) => state.handles},
         justifications: {operator: 1000000},
         commands: {
-            Set: stores('Changed'),
+            Set: {...stores('Changed'), internal: false},
             Tell: stores('Told'),
             Draw: {decide: (state, body, context) => [{type: 'Changed', data: {email: context.uuid()}}]},
         },

@@ -11,6 +11,7 @@ use crate::format::idempotency::{self, Fingerprint};
 use crate::format::lasting::Refusal;
 use crate::format::record::hash_key;
 use crate::runtime::audience::Audience;
+use crate::runtime::inboxes::KEY_PREFIX;
 use crate::runtime::sequencer::Reply;
 
 pub(crate) enum AggregateMessage {
@@ -100,6 +101,11 @@ impl Key {
     /// never wrapped in quotation marks.
     pub(crate) fn is_of_effect(&self) -> bool {
         self.lasting.as_ref().is_some_and(|key| key.cause.is_some())
+    }
+
+    /// Whether an inbox's mapping made the command.
+    pub(crate) fn is_of_inbox(&self) -> bool {
+        self.lasting.is_some() && self.text.starts_with(KEY_PREFIX)
     }
 
     /// The name and id of the timer that sent the command, if one did.

@@ -58,7 +58,8 @@ impl CommandModel {
             return types.participants(name, body, self.layout());
         };
         // Boxed to keep the common path's future small.
-        let prepared = Box::pin(types.prepare_named(name, body, self.layout(), self.revisions()));
+        let prepared =
+            Box::pin(types.prepare_named(name, body, self.layout(), self.revisions(), false));
         Ok(prepared.await?.streams().to_vec())
     }
 
@@ -77,8 +78,10 @@ impl CommandModel {
         loop {
             let (revision, body) = (self.revisions().number(), &transaction.request.body);
             let types = self.current_types();
+            // Only an effect or an inbox gives a transaction a home.
+            let trims = transaction.home.is_some();
             let prepared = types
-                .prepare_named(name, body, self.layout(), self.revisions())
+                .prepare_named(name, body, self.layout(), self.revisions(), trims)
                 .await;
             let answer = match prepared {
                 Ok(prepared) => {

@@ -21,7 +21,7 @@ use crate::api::unique::{Values, values_of};
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
 use crate::format::variant;
-use crate::modules::Revisions;
+use crate::modules::{Code, Revisions};
 use crate::replay::fold;
 use crate::replay::ports::BoxFuture;
 use crate::replay::rules::{DynEvent, DynState, Native, RuleError, Rules};
@@ -64,6 +64,11 @@ pub(crate) trait Decider: Rules {
     /// Whether this is module code, which is replaceable at run time and waits for a JavaScript engine.
     fn is_module(&self) -> bool {
         self.revision().is_some()
+    }
+
+    /// The module version that defines this type, if one does.
+    fn module_code(&self) -> Option<&Code> {
+        None
     }
 
     /// Records in the module's log why the node refused a value that the module returned.

@@ -20,6 +20,7 @@ use crate::format::erasure::ERASE_COMMAND;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
 use crate::format::variant::Mismatch;
+use crate::modules;
 use crate::replay::compare;
 use crate::replay::fold::{self, Bound, LoadError, Replayed};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
@@ -105,7 +106,10 @@ impl ErasedType {
         if is_trusted && name == ERASE_COMMAND {
             return Ok(Instruction::Erase);
         }
-        let command = self.parse(name, body, is_trusted)?;
+        let mut command = self.parse(name, body, is_trusted)?;
+        if key.is_of_effect() || key.is_of_inbox() {
+            modules::trim(&mut command);
+        }
         // A stored effect may still use the old name of a renamed field. The check for that needs the sender's
         // aggregate type, which is the first part of the effect's idempotency key.
         if key.is_of_effect()
@@ -189,7 +193,11 @@ impl ErasedType {
         if is_effect && name == ERASE_COMMAND {
             return Ok(());
         }
-        (self.rules).check_command(&self.parse(name, body, is_effect)?, is_due)?;
+        let mut command = self.parse(name, body, is_effect)?;
+        if is_effect {
+            modules::trim(&mut command);
+        }
+        self.rules.check_command(&command, is_due)?;
         self.validate(name, body, is_effect)
     }
 

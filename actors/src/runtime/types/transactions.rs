@@ -243,6 +243,13 @@ impl TypeRegistry {
         self.transactions.get(name).map(Named::description)
     }
 
+    pub(crate) fn module_transaction(&self, name: &str) -> Option<&TransactionCode> {
+        match self.transactions.get(name)? {
+            Named::Module(code) => Some(code),
+            Named::Rust(_) => None,
+        }
+    }
+
     /// All named transactions, ordered by name.
     pub fn transactions(&self) -> impl Iterator<Item = &TransactionDescription> {
         self.transactions.values().map(Named::description)
@@ -330,15 +337,20 @@ impl TypeRegistry {
     }
 
     /// Like [`Self::prepare_transaction`], but a module's transaction waits for an engine without blocking the thread.
+    /// With `trims`, its body loses undeclared fields, which otherwise make it invalid.
     pub(crate) async fn prepare_named(
         &self,
         name: &str,
         body: &[u8],
         layout: &Layout,
         revisions: &Revisions,
+        trims: bool,
     ) -> Result<Prepared, InvalidTransaction> {
         match self.registered(name)? {
-            Named::Module(code) => code.prepare_in_batch(self, body, layout, revisions).await,
+            Named::Module(code) => {
+                code.prepare_in_batch(self, body, layout, revisions, trims)
+                    .await
+            }
             Named::Rust(_) => self.prepare_transaction(Some(name), body, layout),
         }
     }

@@ -37,6 +37,10 @@ export default {
       Kept: { evolve: (_, data) => show([data, seal([data, data], "it")]) },
       Shown: { evolve: (state) => ({ ...state, shown: show([state, seal([state, state], "it")]), log: log.splice(0) }) },
     },
+  }, checked: {
+    state: { additionalProperties: { additionalProperties: { maximum: 9 }, items: { maximum: 9, maxLength: 1 } } },
+    commands: { Do: { decide: (_, data) => [{ type: "Made", data }] } },
+    events: { Made: { evolve: (state, { code }) => ({ ...state, ...make(code, state) }) } },
   } },
   views: { v: { key: "id", columns: { id: "text", made: { type: "json", nullable: true } }, on: { t: {
     Made({ code }, meta, rows) {
@@ -92,6 +96,29 @@ fn project(row: &str, code: &str) -> String {
     format!(
         r#"{{"op":"project","view":"v","events":[{event}],"rows":[["a",{{"made":{row},"id":"a"}}]]}}"#
     )
+}
+
+#[test]
+fn the_same_parts_of_a_state_count_as_changed() {
+    let state = r#"{"all":[1,"old",10,2],"byKey":{"a":10,"7":1}}"#;
+    for (code, violation) in [
+        ("{all: [...state.all, 3]}", None),
+        ("{all: state.all.slice(1)}", None),
+        ("{all: [3, ...JSON.parse(JSON.stringify(state.all))]}", None),
+        ("{all: [], byKey: {...state.byKey, b: 2}}", None),
+        ("{all: [...state.all, 11]}", Some("/all/4")),
+        ("{all: [11, ...state.all]}", Some("/all/0")),
+        ("{all: state.all.with(3, 11)}", Some("/all/3")),
+        ("{byKey: {...state.byKey, 7: 11}}", Some("/byKey/7")),
+        ("{other: {é: 11}}", Some("/other/é")),
+    ] {
+        let input = decide(state, code, "0").replace(r#""type":"t""#, r#""type":"checked""#);
+        match (answer(3, &input), violation) {
+            (Ok(_), None) => {}
+            (Err(detail), Some(pointer)) => assert!(detail.contains(pointer), "{code}: {detail}"),
+            (found, _) => panic!("{code}: {found:?}"),
+        }
+    }
 }
 
 #[test]

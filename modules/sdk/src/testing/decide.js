@@ -18,24 +18,23 @@ const CLOCK_SHIFT_MS = 52 * 7 * 86_400_000;
  * @param {string} command
  * @param {unknown} [body]
  * @param {Circumstances} [circumstances]
+ * @param {boolean} trims Whether the body loses its undeclared fields, as one that is already stored does.
  * @returns {{after: Stream, reply: Reply}}
  */
-export function decide(module, stream, command, body, circumstances) {
+export function decide(module, stream, command, body, circumstances, trims = false) {
   const aggregate = module.aggregate(stream.type);
   const sent = asSent(body, command);
   const { isStandard } = module.part(aggregate, "commands", command);
   const invalid = isStandard ? undefined : module.mismatch(aggregate, "commands", command, sent);
   const context = contextOf(stream, circumstances);
   /** @type {Reply} */
-  const reply = invalid ? { invalid } : module.run((runner) => runner.decide(stream.type, stream.state, command, sent, context), circumstances);
+  const reply = invalid ? { invalid } : module.run((runner) => runner.decide(stream.type, stream.state, command, sent, context, trims), circumstances);
   if (reply.rejection) module.conform(aggregate, "rejections", reply.rejection.code, reply.rejection.fields);
   if (!reply.events) return { after: stream, reply };
   for (const event of reply.events) module.conform(aggregate, "events", event.type, event.data);
   checkEffects(module, stream.type, reply.effects);
-  if (module.api >= 3) {
-    const later = { ...context, now: context.now + CLOCK_SHIFT_MS };
-    checkTimeUnit(stream.type, reply.effects, () => module.run((runner) => runner.decide(stream.type, stream.state, command, asSent(body, command), later)));
-  }
+  const later = { ...context, now: context.now + CLOCK_SHIFT_MS };
+  checkTimeUnit(stream.type, reply.effects, () => module.run((runner) => runner.decide(stream.type, stream.state, command, asSent(body, command), later, trims)));
   // A node replays these events on other members, and quarantines the aggregate if the states differ.
   const replayed = module.run((runner) => runner.fold(stream.type, stream.state, reply.events, false));
   if (JSON.stringify(replayed) !== JSON.stringify(reply.state)) {

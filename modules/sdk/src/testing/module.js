@@ -1,7 +1,7 @@
 // Runs a module in a test, using the same runner and the same validation as a node.
 
 import { randomBytes } from "node:crypto";
-import { emitWarning } from "node:process";
+import { inspect } from "node:util";
 
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
 import { load } from "../../runtime/load.js";
@@ -28,7 +28,9 @@ export class LoadedModule {
     this.#manifest = manifest;
     /** @type {number} */
     this.api = definition.api;
-    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"), { checksStates: true, warn: (message) => emitWarning(message) });
+    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"));
+    /** False under `api` 1 and 2, which only a version that an earlier release stored can have. */
+    this.isCurrent = this.#runner.isCurrent;
     for (const group of /** @type {Group[]} */ (["aggregates", "publications", "calls", "transactions"])) {
       for (const owner of this.all(group)) {
         if (owner.schema) this.#validators.set(owner, validator(owner, definition[group][owner.name], `${group}.${owner.name}`, this.api));
@@ -63,7 +65,9 @@ export class LoadedModule {
       return sandboxed(() => call(this.#runner), this.api);
     } catch (error) {
       if (!(error instanceof Error)) throw error;
-      const explained = new Error(`${error.message} (in ${this.#runner.place})`, { cause: error });
+      // zod reports a refinement's exception in a promise, which only `inspect` can read at once.
+      const thrown = error.cause instanceof Promise ? /<rejected> (.*)/.exec(inspect(error.cause))?.[1] : undefined;
+      const explained = new Error(`${thrown ?? error.message} (in ${this.#runner.place})`, { cause: error });
       explained.name = error.name;
       throw explained;
     }

@@ -6,6 +6,7 @@ import { URL, URLSearchParams } from "node:url";
 import { withClock } from "../../runtime/clock.js";
 import { URL_PARTS, install as installFirst } from "../../runtime/globals.js";
 import { install as installSecond } from "../../runtime/globals2.js";
+import { RUNTIME } from "../../runtime/version.js";
 import { NativeFormat, zoneName, zoneOffset } from "./zones.js";
 
 /** @typedef {{owner: object, key: string, descriptor: PropertyDescriptor | undefined}} Property */
@@ -70,7 +71,7 @@ function findEngineProperties(api) {
   if (api === 1) {
     installFirst(host);
   } else {
-    installSecond({ ...host, zoneName, zoneOffset, parseQuery: (query) => [...new URLSearchParams(`?${query}`)], isLoaded: true });
+    installSecond({ ...host, zoneName, zoneOffset, parseQuery: (query) => [...new URLSearchParams(`?${query}`)], isLoaded: true }, api < 3 ? 1 : RUNTIME);
     redirectNativeFormats(Intl.DateTimeFormat);
   }
   const changed = before.filter(({ owner, key, descriptor }) => {

@@ -1,4 +1,4 @@
-// Compile-only tests of what `defineModule` finds under `api: 3`. `.ci/sdk check` looks for each comment in its error's text.
+// Compile-only tests of what `defineModule` finds. `.ci/sdk check` looks for each comment in its error's text.
 
 import { defineAggregate, defineModule, defineTransaction, type Aggregate, type Send } from "phalanx-sdk";
 import { z } from "zod";
@@ -7,7 +7,7 @@ import { seat } from "./seat.js";
 
 const id = "a";
 const schema = { reason: z.string(), note: z.string().optional() };
-const commands = { Confirm: { decide: () => [] }, Cancel: { schema, decide: () => [] } };
+const commands = { Confirm: { internal: true, decide: () => [] }, Cancel: { schema, internal: false, decide: () => [] } };
 const evolve = () => ({});
 
 const Book = defineTransaction({ seat }, {
@@ -57,7 +57,8 @@ declare function sending<const Effect>(effect: Effect): {
 const misspelt = defineAggregate({ commands, events: { Placed: { evolve, effects: (_state) => [{ send: "seat", id, command: "Hodl" }] } } });
 // @ts-expect-error order.Placed.effects: seat has no command 'Hodl'
 defineModule({ api: 3, aggregates: { seat, order: misspelt } });
-defineModule({ api: 2, aggregates: { seat, order: misspelt } });
+// @ts-expect-error Type '2' is not assignable to type '3'
+defineModule({ api: 2, aggregates, ...rest });
 const erasing = defineAggregate({ erase: () => [{ erase: "saet", id }] });
 // @ts-expect-error erasing.erase: the module has no type 'saet'
 defineModule({ api: 3, aggregates: { erasing } });
@@ -117,7 +118,18 @@ const missed = defineAggregate({
 });
 // @ts-expect-error missed.Met.effects: no event sets the timer 'dealine'
 defineModule({ api: 3, aggregates: { missed } });
-defineModule({ api: 2, aggregates: { missed } });
+
+// Replies.
+const exposed = defineAggregate({
+  commands: { Confirm: { decide: () => [] } },
+  events: { Placed: { evolve, effects: () => [{ claim: "a", value: "b", done: { command: "Confirm" } }] } },
+});
+// @ts-expect-error exposed.Placed.effects: the reply 'Confirm' needs internal: true
+defineModule({ api: 3, aggregates: { exposed } });
+// @ts-expect-error is not assignable to type
+defineAggregate({ commands, events: { Placed: { schema, evolve, effects: (_state) => [{ send: "seat", id, command: "Hold", done: { command: "Cancel", body: { reason: "" }, field: "note" } }] } } });
+// @ts-expect-error is not assignable to type
+defineAggregate({ commands, events: { Placed: { schema, evolve, effects: (_state) => void [{ cancel: "late" }] } } });
 
 // Transactions and inboxes.
 const Noted = defineTransaction({ seat }, {
@@ -141,6 +153,33 @@ defineModule({ api: 3, aggregates: { lossy } });
 const stray = defineAggregate({ state, events: { Done: { schema, evolve: (before) => ({ ...before, isDoen: true }) } } });
 // @ts-expect-error stray.Done.evolve: the state has no field 'isDoen'
 defineModule({ api: 3, aggregates: { stray } });
+
+const lines = z.array(z.object({ cents: z.int(), name: z.string() }));
+const summing = defineAggregate({
+  state: { total: z.int().default(0), names: z.string().default(""), size: z.literal([0, 1, 2]).default(0), status: z.enum(["new", "open"]).default("new") },
+  commands: {
+    Sum: { schema: { lines }, decide: (_state, body) => [{ type: "Summed", data: { total: body.lines.reduce((sum, line) => sum + line.cents, 0) } }] },
+    Size: { decide: () => [{ type: "Sized", data: { size: 1 } }] },
+  },
+  events: {
+    Filled: {
+      schema: { lines },
+      evolve: (before, data) => ({
+        ...before,
+        total: data.lines.reduce((sum, line) => sum + line.cents, 0),
+        names: data.lines.reduce((all, line) => all + line.name, ""),
+      }),
+    },
+    Summed: { schema: { total: z.int() }, evolve: (before, data) => ({ ...before, ...data }) },
+    Sized: { schema: { size: z.literal([1, 2]) }, evolve: (before) => ({ ...before, size: 2, status: "open" }) },
+    Reset: { evolve: () => ({ total: 0, names: "", size: 1, status: "open" }) },
+  },
+});
+const ranking = defineAggregate({
+  state: { all: z.array(z.object({ rank: z.literal([1, 2]), side: z.enum(["left", "right"]) })).default([]) },
+  events: { Moved: { schema, evolve: (before) => ({ all: before.all.map((it) => ({ ...it, rank: 1 as const, side: "left" })) }) } },
+});
+defineModule({ api: 3, aggregates: { summing, ranking } });
 
 // Without any schema, `defineAggregate` checks no function that takes a body or data.
 const bare = defineAggregate({ state, commands: { Do: { decide: (_state, _body) => [{ type: "Dnoe" }] } } });

@@ -43,7 +43,7 @@ const fields = { type: "object" };
 const properties = Object.fromEntries(CASES.map(([schema], index) => [index, schema]));
 
 export default {
-  api: 2,
+  api: 3,
   inboxes: {
     stock: {
       id: (_: unknown, headers: Record<string, string>) => headers.delivery,

@@ -27,7 +27,7 @@ const rider = defineAggregate({
   state: { lastNote: z.string().nullable().default(null) },
   commands: {
     Ask: { schema: { bike: z.string() }, decide: (_state, body) => [{ type: "Asked", data: body }] },
-    Note: { schema: { properties: { lastNote: { type: "string" } }, required: ["lastNote"] }, decide: (_state, body) => [{ type: "Noted", data: body }] },
+    Note: { internal: false, schema: { properties: { lastNote: { type: "string" } }, required: ["lastNote"] }, decide: (_state, body) => [{ type: "Noted", data: body }] },
   },
   events: {
     Asked: {

@@ -79,6 +79,7 @@ export const STORY: Step[] = [
   { send: ["bike", "a", "Describe"], body: { plate: " X ", tags: ["new"], weightKg: 9.5 } },
   { send: ["bike", "b", "Describe"], body: { plate: "X" } },
   { send: ["rider", "a", "Note"], body: { lastNote: "hello", salary: 1 } },
+  { send: ["rider", "a", "Note"], body: { lastNote: "hello" } },
   { send: ["rider", "a", "Note"] },
   { send: ["rider", "a", "Ask"], body: { bike: "a" } },
   { send: ["rider", "a", "Ask"], body: { bike: "a" } },

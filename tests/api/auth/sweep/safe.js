@@ -30,7 +30,7 @@ const safe = {
   commands: {
     Fill: { schema: filling, decide: (state, data) => (state.secret ? [] : [{ type: "Filled", data }]) },
     Touch: { schema: anything, decide: checked("decide", ({ secret }) => (secret ? [{ type: "Touched" }] : [])) },
-    Note: { schema: object({ text: { type: "string", pattern: "^[0-9]+$" } }), decide: () => [] },
+    Note: { schema: { ...object({ text: { type: "string", pattern: "^[0-9]+$" } }), additionalProperties: true }, decide: () => [] },
   },
   events: {
     Filled: {

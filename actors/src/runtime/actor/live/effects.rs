@@ -29,7 +29,7 @@ pub(super) fn checked_effects(
             let has_returned = effects.is_ok();
             let list = effects.and_then(|list| deliverable(term, list, limit));
             // A deployment may have replaced the target's code since the decision.
-            let checked = check_targets(types, source, list, |index, kind| {
+            let checked = check_targets(types, rules.module_code(), source, list, |index, kind| {
                 known_valid.contains(&index)
                     && (types.erased(kind))
                         .is_some_and(|it| it.rules.revision() == rules.revision())

@@ -130,6 +130,8 @@ impl Mapper<'_> {
                     },
                 ));
             }
+            let checked = self.inbox.check_body(self.types, &command);
+            checked.map_err(|error| self.unmapped(event, error))?;
             all.push((index, command));
         }
         if all.len() > MAX_COMMANDS {

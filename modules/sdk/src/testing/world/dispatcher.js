@@ -54,7 +54,7 @@ export class Dispatcher {
   #apply({ source, action: { send, timer, call, erase, eraseAt, claim, release, transaction } }, cause) {
     const { command } = transaction ?? timer ?? {};
     const name = transactionIn(command);
-    if (name !== undefined) return outcomeOf(name, this.#transactions.run(name, JSON.parse(command.body), cause, timer && source));
+    if (name !== undefined) return outcomeOf(name, this.#transactions.run(name, JSON.parse(command.body), cause, true, timer && source));
     if (send || timer) return this.#send(send ?? { ...source, command }, cause);
     if (call) return this.#endpoints.call(call.name, call.body, cause.now);
     if (erase || eraseAt) return { rejection: this.#journal.erase(erase ?? source, cause).rejection?.code };
@@ -72,7 +72,7 @@ export class Dispatcher {
    * @returns {Delivered}
    */
   #send(sent, cause) {
-    const { invalid, rejection } = this.#journal.run([sent], cause);
+    const { invalid, rejection } = this.#journal.run([sent], cause, true);
     if (invalid) throw new ContractError(`an effect cannot be delivered: \`${sent.command.name}\` for ${nameOf(sent)} ${violation(invalid)}`);
     return { rejection: rejection?.code };
   }

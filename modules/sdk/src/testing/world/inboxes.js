@@ -61,6 +61,7 @@ export class Inboxes {
     const visible = Object.entries(lowerCase(event ? {} : headers)).filter(([header]) => !CREDENTIALS.test(header));
     const mapped = module.run((runner) => receive(runner, name, text, Object.fromEntries(visible)));
     if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
+    this.#modules.checkMade(module, mapped.commands);
     for (const sent of mapped.commands) this.#check(name, sent);
     if (mapped.id !== null && mapped.commands.length > 0 && cause.principal === `inbox:${name}`) {
       const signed = JSON.stringify([name, text, mapped.commands.map((it) => [it.type, it.command.name])]);
@@ -87,6 +88,7 @@ export class Inboxes {
     const mapped = module.run((runner) => consume(runner, name, record, visible, defaultId));
     if ("ignored" in mapped) return { events: [] };
     if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
+    this.#modules.checkMade(module, mapped.commands);
     for (const sent of mapped.commands) this.#check(name, sent);
     return this.#apply(name, { id: mapped.id ?? defaultId, commands: mapped.commands }, mapped.attributes, cause);
   }
@@ -145,7 +147,7 @@ export class Inboxes {
       if (!isDeepStrictEqual(first.request, request)) return rejected("conflict", "an event with this id was already received with different data or from a different principal");
       return first.reply.events ? { events: [] } : first.reply;
     }
-    const reply = isCommand ? this.#journal.run([sent], cause) : this.#transactions.run(transaction, body, cause);
+    const reply = isCommand ? this.#journal.run([sent], cause, true) : this.#transactions.run(transaction, body, cause, true);
     const { code, detail } = reply.rejection ?? {};
     if (!isCommand && (reply.invalid || code === CROSS_PARTITION)) return reply;
     if (sent.retryable.includes(code)) return rejected(RETRYABLE, detail, { rejection: code });

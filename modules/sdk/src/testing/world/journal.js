@@ -1,6 +1,7 @@
 // The aggregates of a test `World`, and all of their events in commit order.
 
 import { ContractError } from "../../../runtime/json.js";
+import { deliveredBy } from "../../../runtime/made.js";
 import { VALUE_TAKEN } from "../../../runtime/unique.js";
 import { rejected } from "../answer.js";
 import { decide, erase } from "../decide.js";
@@ -60,16 +61,18 @@ export class Journal {
    * Decides commands in order, and commits all of them or none.
    * @param {Send[]} commands
    * @param {Cause} cause
+   * @param {boolean} trims Whether the bodies lose their undeclared fields.
    * @returns {Reply}
    */
-  run(commands, cause) {
+  run(commands, cause, trims = false) {
     /** @type {{after: Stream, reply: Reply}[]} */
     const decisions = [];
     for (const sent of commands) {
       if (this.isErased(sent)) return ERASED;
       const before = decisions.findLast(({ after }) => nameOf(after) === nameOf(sent))?.after ?? this.stream(sent);
-      const decision = decide(this.#module(sent.type), before, sent.command.name, JSON.parse(sent.command.body), { ...cause, ...this.random });
+      const decision = decide(this.#module(sent.type), before, sent.command.name, JSON.parse(sent.command.body), { ...cause, ...this.random }, trims);
       if (!decision.reply.events) return decision.reply;
+      this.#checkEffects(sent.type, decision.reply.effects);
       decisions.push(decision);
     }
     const unique = this.#unique.take(decisions);
@@ -89,6 +92,7 @@ export class Journal {
     if (stream.sequence === 0) return rejected("aggregate-not-found", "the aggregate has no events");
     const reply = module.aggregate(target.type).isErasable ? erase(module, stream, cause) : { refusal: "the type has no `erase`" };
     if ("refusal" in reply) return rejected("erasure-refused", reply.refusal);
+    this.#checkEffects(target.type, reply.effects);
     this.#streams.delete(nameOf(target));
     this.#erased.add(nameOf(target));
     this.#unique.release(target);
@@ -96,6 +100,14 @@ export class Journal {
     this.#agenda.cancelTimers(target);
     this.#agenda.add(target, reply.effects, cause);
     return { events: [] };
+  }
+
+  /**
+   * @param {string} source
+   * @param {import("../effects.js").Effects} effects
+   */
+  #checkEffects(source, effects) {
+    this.#modules.checkMade(this.#module(source), effects.flatMap(({ action }) => deliveredBy(action, source) ?? []));
   }
 
   /**

@@ -1,6 +1,7 @@
 // The modules of a test `World`, with the checks that a node runs in Rust when a module is deployed.
 
 import { ContractError } from "../../../runtime/json.js";
+import { checkMade } from "../../../runtime/made.js";
 import { checkErasure } from "../../../runtime/manifest.js";
 import { LoadedModule } from "../module.js";
 import { Table, checkLinks } from "../table.js";
@@ -33,6 +34,23 @@ export class Modules {
     for (const view of this.all("views")) {
       checkLinks(this, new Table(view, `the view ${view.name}`));
       if (this.owner("views", view.name).api > 1) for (const type of erasable) checkErasure(view, type.name);
+    }
+  }
+
+  /**
+   * Throws if a body that one module has made for another has a field which that one would drop.
+   * @param {LoadedModule} maker
+   * @param {import("../../../runtime/made.js").Made[]} made
+   */
+  checkMade(maker, made) {
+    if (!maker.isCurrent || made.length === 0) return;
+    for (const module of this.#loaded.filter((it) => it !== maker)) {
+      module.run((runner) => {
+        for (const it of made) {
+          runner.enter(it.type, it.command.name, "schema");
+          checkMade(runner.module, it);
+        }
+      });
     }
   }
 

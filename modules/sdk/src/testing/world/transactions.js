@@ -28,10 +28,11 @@ export class Transactions {
    * @param {string} name
    * @param {unknown} body
    * @param {import("./agenda.js").Cause} cause
+   * @param {boolean} trims Whether the body loses its undeclared fields.
    * @param {import("./journal.js").Target} [timerOwner]
    * @returns {import("../answer.js").Reply}
    */
-  run(name, body, cause, timerOwner) {
+  run(name, body, cause, trims = false, timerOwner = undefined) {
     const module = this.#modules.owner("transactions", name);
     const invalid = module.bodyMismatch("transactions", name, asSent(body, name));
     if (invalid) return { invalid };
@@ -49,7 +50,7 @@ export class Transactions {
 
     const { now, principal, occurredAt } = cause;
     const context = { now, principal, occurredAt, sequences: streams.map((it) => it.sequence) };
-    const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context), this.#journal.random);
+    const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context, trims), this.#journal.random);
     if (reply.rejection) module.conform(module.described("transactions", name), "rejections", reply.rejection.code, reply.rejection.fields);
     if (!reply.commands) return reply;
     if (reply.commands.length > MAX_ITEMS) return TOO_LARGE;
@@ -57,6 +58,6 @@ export class Transactions {
       if (names.includes(nameOf(sent))) continue;
       throw new ContractError(`the transaction ${name} sends \`${sent.command.name}\` to ${nameOf(sent)}, which is not one of its \`participants\``);
     }
-    return this.#journal.run(reply.commands, cause);
+    return this.#journal.run(reply.commands, cause, !module.isCurrent);
   }
 }

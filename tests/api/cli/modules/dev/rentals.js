@@ -22,7 +22,12 @@ const bike = {
 
 const rental = {
   initial: {},
-  commands: { Start: stores("Started"), Remind: stores("Reminded"), Close: stores("Closed"), Refuse: { decide: () => ({ rejection: "closed" }) } },
+  commands: {
+    Start: stores("Started"),
+    Remind: stores("Reminded"),
+    Close: { ...stores("Closed"), internal: false },
+    Refuse: { internal: false, decide: () => ({ rejection: "closed" }) },
+  },
   rejections: ["closed"],
   events: {
     Started: { ...unchanged, effects: (_state, effect) => [{ send: "bike", command: "Reserve", ...effect }] },
