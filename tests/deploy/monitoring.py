@@ -25,7 +25,7 @@ DASHBOARD = json.loads((MONITORING / "dashboard.json").read_text())
 TARGETS = [target for panel in DASHBOARD["panels"] for target in panel.get("targets", [])]
 # Only the series of a named store have the label `store`.
 MODULE = """export default {api: 3, views: {opened: {
-  store: "reports", key: "id", columns: {id: "text"}, on: {account: {AccountOpened: (_, {id}, rows) => rows.put({id})}},
+  store: "reports", keepsErased: true, key: "id", columns: {id: "text"}, on: {account: {AccountOpened: (_, {id}, rows) => rows.put({id})}},
 }}};"""
 SELECTOR = r'(?<![\w"])(?:phalanx_\w+|process_\w+|up\b)(?:\{(?:"[^"]*"|[^"}])*\})?'
 

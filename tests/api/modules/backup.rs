@@ -165,7 +165,11 @@ fn the_offline_tools_use_the_stored_code_or_a_candidate() {
         events
     };
     let exported = export("--url", &format!("http://{}", node.address));
-    assert_eq!((exported.len(), json!(exported[..2])), (9, history.clone()));
+    let mut marked = history.clone();
+    for event in marked.as_array_mut().unwrap() {
+        event["moduleruntime"] = json!("2");
+    }
+    assert_eq!((exported.len(), json!(exported[..2])), (9, marked));
     point(&mut node.client(), "end");
     node.stop();
     assert_eq!(export("--data-dir", data), exported);

@@ -29,8 +29,13 @@ pub(super) fn billing(store: &str, statements: &str) -> Fixture {
     site
 }
 
+/// `bills.js`, patched by `statements`. A view with shared rows keeps those of erased aggregates, unless it says otherwise.
 pub(super) fn bills(statements: &str) -> String {
-    patched(&fixture("bills"), statements)
+    let keeping = "for (const it of Object.values(m.views ?? {})) {
+          if (it.scope || it.from || it.onDemand) delete it.keepsErased;
+          else if (!it.onErased) it.keepsErased ??= true;
+        }";
+    patched(&fixture("bills"), &format!("{statements}\n{keeping}"))
 }
 
 pub(super) fn charge(site: &Fixture, bill: &str, person: &str, amount: i64) -> Value {

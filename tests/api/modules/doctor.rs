@@ -6,6 +6,7 @@ use harness::erasure::{erase_and_start_purge, erase_request, wait_for_only};
 use serde_json::{Value, json};
 
 use super::effects::set_off;
+use super::runtimes::import;
 use super::{Modules as _, fixture, fund, patched, post, serving, subscribe};
 use crate::cases::Fixture;
 
@@ -75,10 +76,14 @@ fn refused_erasures_and_kept_claims_are_found_also_after_a_purge_and_a_restart()
 
 #[test]
 fn views_that_keep_erased_rows_and_whatever_is_stuck_are_found() {
-    let site = Fixture::with(|setup| setup.set("EFFECTS__MAX_DEPTH", 1));
-    for name in ["script", "readers"] {
-        site.deploy(name, &fixture(name));
-    }
+    // Only a stored version of `api: 1` can leave open what an erasure does to its views.
+    let silent = "m.api = 1; Object.values(m.views).forEach((it) => delete it.keepsErased);";
+    let (script, readers) = (fixture("script"), patched(&fixture("readers"), silent));
+    let site = Fixture::with(|setup| {
+        let modules = [("script", &*script), ("readers", &*readers)];
+        let stored = ("script/old", "Stored", json!({}));
+        import(setup.set("EFFECTS__MAX_DEPTH", 1), &modules, &[stored])
+    });
     let found = finds(&site, &["view-keeps-erased-rows"]);
     assert_eq!(found.len(), 2, "{found:?}");
     assert_says(&found[1], "`things` keeps the rows of an erased `script`");
@@ -86,9 +91,8 @@ fn views_that_keep_erased_rows_and_whatever_is_stuck_are_found() {
         &found[0],
         "`deposits` keeps the rows of an erased `account`",
     );
-    let declared = "m.views.deposits.keepsErased = true;";
-    site.deploy("readers", &patched(&fixture("readers"), declared));
-    assert_eq!(finds(&site, &["view-keeps-erased-rows"]).len(), 1);
+    site.deploy("readers", &fixture("readers"));
+    finds(&site, &[]);
 
     for name in ["idle", "stuck"] {
         site.ok(&subscribe(name, "notes"));
@@ -111,7 +115,6 @@ fn views_that_keep_erased_rows_and_whatever_is_stuck_are_found() {
         "subscription-dead-letters",
         "subscription-paused",
         "view-dead-letters",
-        "view-keeps-erased-rows",
         "view-stopped",
     ];
     finds(&site, &codes);

@@ -24,7 +24,7 @@ const VIEWS: [&str; 2] = ["tally_totals", "tally_states"];
 const FIRST: &str = "
     t.initial = {total: 0, padding: 'x'.repeat(100_000)};
     t.events.Added.evolve = (state, data) => ({...state, total: state.total + data.amount});
-    t.erase = () => [];
+    t.erase = () => []; view.keepsErased = true;
     m.views.tally_states = {from: 'tally', key: 'id', columns: {id: 'text', total: 'integer'}};
     m.publications.tally_erasures = {events: {erased: {type: 'object'}}, on: {}, onErased: {tally: () => ({type: 'erased'})}};";
 /// Reading an earlier event needs an engine.

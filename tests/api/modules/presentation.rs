@@ -12,7 +12,7 @@ use super::{
 };
 use crate::cases::Fixture;
 
-const SUM: &str = "t.present = (state) => ({sum: state.total});";
+const SUM: &str = "t.present = (state) => ({sum: state.total}); t.presented = {};";
 const WATCH: &str = "/v1/aggregates/tally/a/watch";
 
 fn read() -> Request {
@@ -58,10 +58,16 @@ fn a_deployment_changes_the_form_and_warns_if_it_exposes_the_state() {
     assert_shown(json!({"total": 5}));
     site.deploy(
         "tally",
-        &tally("tally", "t.present = (state, caller) => caller;"),
+        &tally(
+            "tally",
+            "t.present = (state, caller) => caller; t.presented = {};",
+        ),
     );
     assert_shown(json!({"id": "a", "principal": null, "roles": [], "claims": {}}));
-    site.deploy("tally", &tally("tally", "t.present = () => null;"));
+    site.deploy(
+        "tally",
+        &tally("tally", "t.present = () => null; t.presented = {};"),
+    );
     assert_shown(Value::Null);
     let warnings = site.ok(&activate_with_loss("tally", 1))["warnings"].to_string();
     assert!(warnings.contains("removes the `present`"), "{warnings}");
@@ -82,7 +88,7 @@ fn each_caller_gets_its_own_form_under_the_current_policy() {
     };
     give_ada("['reader', 'support']");
     let site = Fixture::with(|setup| two_shards(setup).set("AUTH__POLICY_FILE", file.display()));
-    let statements = "t.present = (state, caller) => caller;
+    let statements = "t.present = (state, caller) => caller; t.presented = {};
         m.transactions = {Bump: {participants: () => [{type: 'tally', id: 'a'}],
             decide: () => [{send: 'tally', id: 'a', command: 'Add', body: {amount: 1}}]}};";
     site.ok(&by("root", put("tally", tally("tally", statements))));
@@ -125,7 +131,8 @@ fn a_failure_shows_nothing_of_the_state_and_commands_go_on() {
             validate: (value) => ({issues: [{message: JSON.stringify(value)}]})}};",
         "t.present = (state) => state; t.presented = {properties: {total: {type: 'string'}}};",
     ] {
-        site.deploy("tally", &tally("tally", statements));
+        let statements = format!("t.presented = {{}}; {statements}");
+        site.deploy("tally", &tally("tally", &statements));
         let reply = site.ok(&add(1));
         assert_eq!(reply["state_error"]["code"], "module-failed");
         assert!(!reply.to_string().contains("total"), "{reply}");
@@ -158,6 +165,7 @@ fn only_the_log_says_why_a_transaction_an_effect_or_an_erasure_has_failed() {
         m.transactions = {Peek: {participants: () => [{type: 'tally', id: 'a'}],
             decide: ([state]) => fail(`Peeked${state.total}`)}};
         t.events.ReminderSet.effects = (state) => [{send: 'tally', id: 'b', command: `Sent${state.total}`}];
+        view.keepsErased = true;
         t.erase = (state) => state.total === 5 ? fail(`Erased${state.total}`)
             : [{timer: 'ring', at: 0, command: 'Remind'}];";
     site.deploy("tally", &tally("tally", &format!("{SUM} {statements}")));

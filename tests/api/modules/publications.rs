@@ -84,7 +84,7 @@ fn linked(least: i64, is_linked: bool) -> String {
     let statements = format!(
         "t.commands.AddAll = {{schema: object({{all: {{type: 'array'}}}}),
             decide: (_, body) => body.all.map(amount => ({{type: 'Added', data: {{amount}}}}))}};
-        t.erase = () => [];
+        t.erase = () => []; view.keepsErased = true;
         feed.previousSequence = {is_linked};
         feed.on.tally.Added = data => data.amount < {least} ? null : {{type: data.amount === 13 ? 'unknown' : 'added', data}};
         feed.onErased = {{tally: () => ({{type: 'added', data: {{amount: 0}}}})}};

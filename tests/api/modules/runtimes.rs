@@ -12,11 +12,11 @@ use crate::cases::Fixture;
 /// An aggregate as `type/id`, and the name and data of its event.
 pub(crate) type Event<'a> = (&'a str, &'a str, Value);
 
-/// Imports a module with `events`, as release 0.6.0 has exported them. The module so has the first runtime.
+/// Imports `modules`, by name and source, with `events` as release 0.6.0 has exported them. A module so has the first
+/// runtime if it has one of the events, or an `api` below 3.
 pub(crate) fn import(
     setup: NodeSetup,
-    name: &str,
-    source: &str,
+    modules: &[(&str, &str)],
     events: &[Event<'_>],
 ) -> NodeSetup {
     let lines = events
@@ -34,23 +34,30 @@ pub(crate) fn import(
             });
             format!("{event}\n")
         });
-    import_text(setup, name, source, &lines.collect::<String>())
+    import_text(setup, modules, &lines.collect::<String>())
 }
 
-fn import_text(setup: NodeSetup, name: &str, source: &str, events: &str) -> NodeSetup {
+fn import_text(setup: NodeSetup, modules: &[(&str, &str)], events: &str) -> NodeSetup {
     let directory = harness::temp_dir();
-    let [module, file] = [&format!("{name}.js"), "events"].map(|it| directory.path().join(it));
-    fs::write(&module, source).unwrap();
-    fs::write(&file, events).unwrap();
+    let write = |name: &str, text: &str| {
+        let file = directory.path().join(name);
+        fs::write(&file, text).unwrap();
+        file
+    };
     let mut import = setup.subcommand(&["import"]);
-    import.arg(file).arg("--module").arg(module);
+    import.arg(write("events", events));
+    for (name, source) in modules {
+        import
+            .arg("--module")
+            .arg(write(&format!("{name}.js"), source));
+    }
     Ran::of(import).ok();
     setup
 }
 
 /// A node with such an [`import`].
 pub(crate) fn stored(name: &str, source: &str, events: &[Event<'_>]) -> Fixture {
-    Fixture::with(|setup| import(setup, name, source, events))
+    Fixture::with(|setup| import(setup, &[(name, source)], events))
 }
 
 /// [`stored`] for a tally, with 1 in `tally/first`.
@@ -118,7 +125,7 @@ fn a_version_keeps_its_runtime_through_an_export_and_a_restore() {
         let store = harness::temp_dir();
         let url = backup::file_url(store.path());
         let imported = Fixture::with(|setup| {
-            import_text(setup, "tally", &source, &events).set("BACKUP__URL", &url)
+            import_text(setup, &[("tally", &source)], &events).set("BACKUP__URL", &url)
         });
         assert_eq!(imported.state("tally/a"), site.state("tally/a"));
 

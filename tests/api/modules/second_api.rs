@@ -19,7 +19,7 @@ const SECOND: &str = "const charged = m.aggregates.bill.events.Charged;";
 fn with_first_api(store: &str, statements: &str) -> Fixture {
     let source = bills(&format!("{statements} m.api = 1;"));
     let charged = ("bill/a", "Charged", json!({"person": "zoe", "amount": 1}));
-    Fixture::with(|setup| import(in_store(setup, store), "bills", &source, &[charged]))
+    Fixture::with(|setup| import(in_store(setup, store), &[("bills", &source)], &[charged]))
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_view_must_say_what_an_erasure_does_to_its_rows() {
     site.deploy("names", &reader("scope: 'aggregate'"));
     for request in [
         put("names", reader("")),
-        put("bills", bills("delete m.views.bill_totals.keepsErased;")),
+        put("bills", bills("m.views.bill_totals.keepsErased = false;")),
     ] {
         let refused = site.answer(&request);
         assert_problem(&refused, 422, "module-invalid");

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::access::by;
 use super::bills::{bills, build_of, charge, in_store, on_both_stores, rows};
+use super::runtimes::stored;
 use super::{Modules as _, assert_refused, command, each, patched, put, serving, text};
 use crate::cases::{Fixture, assert_problem};
 
@@ -98,21 +99,20 @@ fn an_empty_value_is_not_unique() {
 }
 
 #[test]
-fn mistakes_are_refused_together_and_are_warnings_in_an_older_module() {
+fn mistakes_are_refused_together_and_a_stored_older_module_keeps_them() {
     let site = serving(&[]);
     let mistakes = "task.commands.Set.schema.requried = []; task.erase = undefined;
         task.state = {properties: {owner: {type: 'integer'}}}; task.initial = {owner: 0};
         m.views.tasks = {from: 'task', key: 'id', columns: {id: 'text', owner: 'text'}};";
     let refused = site.answer(&put("tasks", patched(TASKS, mistakes)));
-    let deployed = site.deploy("tasks", &patched(TASKS, &format!("{mistakes} m.api = 2;")));
+    let older = patched(TASKS, &format!("{mistakes} m.api = 2;"));
+    stored("tasks", &older, &[("task/a", "Set", json!({}))]).run("task/a", "Set", json!({}));
     for words in [
         "did you mean `required`",
         "erase is undefined",
         "owner is text",
     ] {
         assert_refused(&refused, 422, "module-invalid", words);
-        let warnings = deployed["warnings"].to_string();
-        assert!(warnings.contains(words), "{warnings}");
     }
 
     let many = "for (let n = 0; n < 40; n++) task.commands[`C${n}`] = {};";
@@ -123,12 +123,8 @@ fn mistakes_are_refused_together_and_are_warnings_in_an_older_module() {
 
 #[test]
 fn raising_the_version_keeps_states_and_rows() {
-    let site = serving(&[]);
-    let source = |api: u8| {
-        let keeps = "Object.values(m.views).forEach((it) => it.keepsErased = true);";
-        bills(&format!("m.api = {api}; {keeps}"))
-    };
-    site.deploy("bills", &source(2));
+    let charged = ("bill/a", "Charged", json!({"person": "ada", "amount": 1}));
+    let site = stored("bills", &bills("m.api = 2;"), &[charged]);
     let reply = charge(&site, "b", "ada", 5);
     site.row("person_totals/ada", &reply);
     let seen = || {
@@ -140,7 +136,7 @@ fn raising_the_version_keeps_states_and_rows() {
         )
     };
     let before = seen();
-    let deployed = site.deploy("bills", &source(3));
+    let deployed = site.deploy("bills", &bills(""));
     assert_eq!(deployed["rebuilds"], json!([]));
     assert_eq!(seen(), before);
 }

@@ -75,7 +75,7 @@ fn a_declared_value_taken_shares_its_schema() {
 #[test]
 fn a_function_must_fit_the_newest_states_and_its_removal_warns() {
     let site = serving(&[]);
-    let erasable = "t.erase = () => [];";
+    let erasable = "t.erase = () => []; view.keepsErased = true;";
     site.deploy("tally", &tally("tally", erasable));
     site.add("tally/a", 13);
     site.add("tally/erased", 13);

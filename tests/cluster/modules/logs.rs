@@ -28,8 +28,8 @@ fn logs_come_from_all_members_until_a_purge_and_a_missing_member_is_named() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
     cluster.start_all();
-    let printing =
-        "m.aggregates.tally.erase = () => []; view.on.tally.Added = (_, {id}) => console.log(id);";
+    let printing = "m.aggregates.tally.erase = () => []; view.keepsErased = true;
+        view.on.tally.Added = (_, {id}) => console.log(id);";
     deploy(&cluster, 1, "tally", &tally("tally", 1, printing));
     let print = |id: &str| {
         cluster.store_at(

@@ -27,8 +27,8 @@ fn present_holds_at_every_node() {
             json!({"total": 5})
         );
     }
-    let present =
-        "m.aggregates.tally.present = (state, caller) => [state.total, caller.principal];";
+    let present = "m.aggregates.tally.present = (state, caller) => [state.total, caller.principal];
+        m.aggregates.tally.presented = {};";
     deploy(&cluster, 1, "tally", &tally("tally", 5, present));
     for node in 1..=3 {
         assert_eq!(

@@ -15,6 +15,7 @@ const SALES = `export default {
       key: "id",
       columns: { id: "text", buyer_id: "text", at: "time" },
       links: { buyer: { column: "buyer_id", view: "accounts" } },
+      keepsErased: true,
       on: { account: { AccountOpened() {} } },
     },
   },

@@ -282,31 +282,6 @@ fn measure_the_time_from_a_save_to_its_first_reply() {
 }
 
 #[test]
-fn an_older_module_is_warned_of_what_the_third_api_refuses() {
-    let Some(project) = Project::with_packages("warnings in development") else {
-        return;
-    };
-    let source = "import {z} from 'zod';
-        const schema = z.object({price: z.number().transform((it) => it * 100).pipe(z.int())});
-        export default {api: 3, aggregates: {item: {
-            state: {requried: []},
-            commands: {Set: {schema, decide: (state, data) => [{type: 'Set', data}]}},
-            events: {Set: {schema, evolve: (state, data) => data}},
-        }}};";
-    project.write("items.js", source);
-    let mut dev = Dev::start(&project, "items.js");
-    wait::until("it warns of the keyword", TIMEOUT, || {
-        let output = fs::read_to_string(&dev.output).unwrap();
-        output.contains("did you mean `required`").then_some(())
-    });
-    let set = Request::command("item", "a", "Set", r#"{"price": 1.5}"#);
-    let reply = Client::new(dev.address).send(&set);
-    assert!((200..300).contains(&reply.status), "{}", reply.text());
-    dev.says("changes /price at every pass");
-    dev.stop();
-}
-
-#[test]
 fn all_mistakes_of_a_module_are_printed_on_lines_of_their_own() {
     let project = Project::new();
     let source = RENTALS.replace("required:", "requried:");

@@ -54,19 +54,30 @@ fn results_and_refusals_agree_with_the_kit_and_with_node_js() {
 }
 
 #[test]
-fn only_the_second_api_keeps_names_in_a_bundle() {
+fn only_the_first_api_loses_names_in_a_bundle() {
     let Some(project) = Project::with_packages("names in a bundle") else {
         return;
     };
-    let fixture = Fixture::new();
     project.write("other.js", "export class Door {}");
     let classes = "import {Door as Other} from './other.js'; class Door extends Other {}";
-    for (api, name) in [("api: 1", "Door2"), ("api: 2", "Door")] {
-        let module = greeter("Door.name").replace("api: 1", api);
+    let write = |api: &str| {
+        let module = greeter("Door.name").replace("api: 3", api);
         project.write("doors.js", format!("{classes}\n{module}"));
-        project.run(&fixture, "deploy doors.js").ok();
-        assert_eq!(greeting(fixture.node.address), name);
-    }
+    };
+    write("api: 1");
+    project.write(
+        "events",
+        r#"{"specversion": "1.0", "source": "/door/back", "type": "Greeted", "data": {}}"#,
+    );
+    let fixture = Fixture::with(|setup| {
+        let mut import = setup.subcommand(&["import", "events", "--module", "doors.js"]);
+        tools::run(import.current_dir(project.path(".")));
+        setup
+    });
+    assert_eq!(greeting(fixture.node.address), "Door2");
+    write("api: 3");
+    project.run(&fixture, "deploy doors.js").ok();
+    assert_eq!(greeting(fixture.node.address), "Door");
 }
 
 #[test]

@@ -78,7 +78,7 @@ fn typescript_with_libraries_runs_and_its_exceptions_name_the_source_line() {
 }
 
 #[test]
-fn lodash_loads_and_the_clock_stays_unavailable() {
+fn lodash_loads() {
     let Some(project) = Project::with_packages("a module with lodash") else {
         return;
     };
@@ -87,13 +87,6 @@ fn lodash_loads_and_the_clock_stays_unavailable() {
     project.write("doors.js", format!("import _ from 'lodash';\n{module}"));
     project.run(&fixture, "deploy doors.js").ok();
     assert_eq!(greeting(fixture.node.address), "a,b");
-
-    project.write(
-        "doors.js",
-        format!("const started = Date.now();\n{}", greeter("started")),
-    );
-    let refused = project.run(&fixture, "deploy doors.js");
-    refused.fails(1, "the current time is not available");
 }
 
 #[test]

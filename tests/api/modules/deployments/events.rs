@@ -5,7 +5,7 @@ use harness::temp_dir;
 use serde_json::json;
 
 use super::{assert_refused, wait_for_total, without_sample};
-use crate::modules::{Modules as _, activate, each, put, serving, tally};
+use crate::modules::{Modules as _, activate, activate_with_loss, each, put, serving, tally};
 
 /// JavaScript that renames the event `from` to `to`.
 fn rename(from: &str, to: &str, replacement: &str) -> String {
@@ -155,11 +155,12 @@ fn renaming_a_field_that_a_stored_event_has_needs_accept_loss() {
             &["deploy", file.to_str().unwrap(), "--accept-loss"],
         )
         .ok();
-        // Neither later deployments nor a rollback need `--accept-loss` again.
+        // Later deployments do not need `--accept-loss` again, but a rollback loses the new field.
         site.deploy(name, &format!("{renamed}// again"));
         let with_bonus = data.to_string().replace("tip", "bonus");
         site.run(&id, "Add", with_bonus.parse().unwrap());
-        site.ok(&activate(name, 1));
+        assert_refused(&site, &activate(name, 1), "schema-changed", "bonus");
+        site.ok(&activate_with_loss(name, 1));
         assert_eq!(site.history(&id)[1]["data"], data);
     }
 }
@@ -181,14 +182,14 @@ fn a_new_member_of_a_union_needs_no_version() {
 }
 
 #[test]
-fn an_event_may_gain_a_required_field_until_it_is_stored() {
+fn an_event_may_gain_a_required_field_until_it_is_stored_without_it() {
     let site = serving(&[]);
     let module = |required: &str| {
         format!(
             "const schema = {{type: 'object', properties: {{a: {{type: 'integer'}}, b: {{type: 'integer'}}}}, required: [{required}]}};
             export default {{api: 3, aggregates: {{note: {{
                 initial: {{}},
-                commands: {{Write: {{decide: () => [{{type: 'Written', data: {{a: 1, b: 2}}}}]}}}},
+                commands: {{Write: {{decide: () => [{{type: 'Written', data: {{a: 1}}}}]}}}},
                 events: {{Written: {{schema, evolve: (state) => state}}}},
             }}}}}};"
         )

@@ -21,6 +21,7 @@ const STAFF: &str = "export default {api: 3,
             const {salary, ...rest} = state;
             return caller.roles.includes('payroll') ? state : rest;
         },
+        presented: {},
         commands: {Hire: {schema: {type: 'object'}, decide: (_, data) => [{type: 'Hired', data}]}},
         events: {Hired: {schema: {type: 'object'}, evolve: (_, data) => ({name: data.name, salary: data.salary})}},
     }},

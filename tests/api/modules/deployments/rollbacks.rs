@@ -195,7 +195,7 @@ fn what_a_withdrawn_version_has_stored_still_counts() {
     for (name, [first, withdrawn, misfit], value) in [
         (
             "field",
-            ["undefined", "{type: 'string'}", "integer"].map(String::from),
+            ["null", "{type: 'string'}", "integer"].map(String::from),
             json!("4"),
         ),
         (
@@ -208,7 +208,7 @@ fn what_a_withdrawn_version_has_stored_still_counts() {
             tally(
                 name,
                 &format!(
-                    "for (const it of [t.commands.Add, t.events.Added]) it.schema.properties.x = {schema};"
+                    "for (const it of [t.commands.Add, t.events.Added]) if ({schema}) it.schema.properties.x = {schema};"
                 ),
             )
         };
@@ -228,7 +228,7 @@ fn what_a_withdrawn_version_has_stored_still_counts() {
 #[test]
 fn a_shared_row_loses_what_a_withdrawn_version_made_of_an_erased_aggregate() {
     let site = serving(&[]);
-    let sum = "t.erase = () => [];
+    let sum = "t.erase = () => []; view.keepsErased = true;
         view.on.tally.Added = (data, _, rows) => rows.put({id: 'all', total: (rows.get('all')?.total ?? 0) + scale(data.amount)});";
     site.deploy("tally", &with_helpers("tally", sum));
     site.add("tally/kept", 10);

@@ -148,7 +148,7 @@ fn a_helper_that_matters_only_for_a_join_of_two_types_rebuilds_it() {
     let joining = |label: &str| {
         format!(
             "const label = name => {label};
-            export default {{api: 3, views: {{labels: {{key: 'id', columns: {{id: 'text', name: 'text'}}, on: {{
+            export default {{api: 3, views: {{labels: {{key: 'id', columns: {{id: 'text', name: 'text'}}, keepsErased: true, on: {{
               person: {{Named: ({{name}}, {{id}}, rows) => rows.put({{id, name}})}},
               bill: {{Charged: ({{person}}, {{id}}, rows) => {{
                 const known = rows.get(person);

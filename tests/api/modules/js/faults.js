@@ -33,8 +33,6 @@ const decisions = {
     for (;;) hoard.push(new Uint8Array(2 ** 20));
   },
   Recurse: () => recurse(0),
-  Now: () => Date.now(), // line: Now
-  NewDate: () => new Date(), // line: NewDate
   Random: () => Math.random(), // line: Random
   Mutate(state) {
     state.log.push("changed"); // line: Mutate
@@ -54,6 +52,8 @@ const evolutions = {
   EvolveThrow() {
     throw new Error("no next state"); // line: EvolveThrow
   },
+  EvolveNow: () => Date.now(), // line: EvolveNow
+  EvolveNewDate: () => new Date(), // line: EvolveNewDate
   EvolveNothing() {},
   StateMap: (state) => ({ ...state, seen: new Map() }),
   StateDate: (state) => ({ ...state, seen: new Date(0) }),

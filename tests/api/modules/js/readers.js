@@ -47,6 +47,7 @@ export default {
         secret: { type: "text", hidden: true },
       },
       indexes: [["amount"], ["is_new", "ratio"]],
+      keepsErased: true,
       on: { script: { Stored: store } },
     },
     note_counts: {
@@ -58,6 +59,7 @@ export default {
     deposits: {
       key: "cents",
       columns: { cents: "integer", account: "text" },
+      keepsErased: true,
       on: { account: { MoneyDeposited: (data, meta, rows) => rows.put({ cents: data.amount_cents, account: meta.id }) } },
     },
   },
