@@ -117,9 +117,19 @@ fn listed(schema: &Value) -> Option<&[Value]> {
     values.or_else(|| schema.get("const").map(std::slice::from_ref))
 }
 
+/// Whether a schema that lists no values allows `value` by itself, and not through its [`alternatives`].
+fn allows_unlisted(schema: &Value, value: &Value) -> bool {
+    let types = texts(&[schema], "type");
+    (["anyOf", "oneOf", "allOf", "$ref"].iter()).all(|key| schema.get(key).is_none())
+        && (types.is_empty() || types.iter().any(|it| has_type(value, it)))
+}
+
 fn keeps_values(old: &Value, new: &Value) -> bool {
-    listed(new)
-        .is_none_or(|new| listed(old).is_some_and(|old| old.iter().all(|it| new.contains(it))))
+    match (listed(old), listed(new)) {
+        (Some(old), Some(new)) => old.iter().all(|it| new.contains(it)),
+        (Some(old), None) => old.iter().all(|it| allows_unlisted(new, it)),
+        (None, new) => new.is_none(),
+    }
 }
 
 /// The subschemas, keyed by keyword and by property name or index.
@@ -171,9 +181,7 @@ pub(super) fn lost_value<'a>(
     let is_lost = |[old, new]: &[Vec<&Value>; 2], value: &Value| {
         let allows = |schema: &&Value| match listed(schema) {
             Some(values) => values.contains(value),
-            None => texts(&[schema], "type")
-                .iter()
-                .any(|it| has_type(value, it)),
+            None => allows_unlisted(schema, value),
         };
         old.iter()
             .filter_map(|it| listed(it))
