@@ -20,15 +20,19 @@ fn with_small_heap() -> Fixture {
 #[test]
 fn a_call_that_catches_a_full_heap_fails() {
     let site = with_small_heap();
-    let hoarding = "t.events.Added.evolve = (it, {amount}) => {
-        const hoard = [];
-        try {
-          while (hoard.length < amount) hoard.push(new Uint8Array(2 ** 20));
-        } catch {}
-        return {total: it.total + hoard.length};
-    };";
-    site.deploy("tally", &tally("tally", hoarding));
-    let failed = site.answer(&command("tally/a", "Add", json!({"amount": 30})));
+    // Small objects leave no room for an error object, so QuickJS throws `null`, which the code can catch.
+    let catching =
+        "const fill = (count) => { let list = null; while (count-- > 0) list = {list}; };
+        t.events.Added.evolve = (it, {amount}) => {
+          try {
+            fill(amount);
+            return {total: it.total + amount};
+          } catch {
+            return it;
+          }
+        };";
+    site.deploy("tally", &tally("tally", catching));
+    let failed = site.answer(&command("tally/a", "Add", json!({"amount": 400_000})));
     assert_refused(&failed, 500, "module-failed", "heap_bytes");
     site.add("tally/a", 3);
     assert_eq!(site.state("tally/a")["total"], 3);

@@ -21,7 +21,6 @@ const STAFF: &str = "export default {api: 3,
             const {salary, ...rest} = state;
             return caller.roles.includes('payroll') ? state : rest;
         },
-        presented: {},
         commands: {Hire: {schema: {type: 'object'}, decide: (_, data) => [{type: 'Hired', data}]}},
         events: {Hired: {schema: {type: 'object'}, evolve: (_, data) => ({name: data.name, salary: data.salary})}},
     }},
@@ -41,7 +40,9 @@ allow = ['events:employee']
 fn staff(statements: &str) -> String {
     patched(
         STAFF,
-        &format!("const e = m.aggregates.employee;\n{statements}"),
+        &format!(
+            "const e = m.aggregates.employee;\n{statements}\nif (e.present) e.presented ??= {{}};"
+        ),
     )
 }
 
@@ -240,7 +241,7 @@ fn only_history_of_the_same_aggregates_spares_events_the_warning() {
     let file = directory.path().join("policy.toml");
     std::fs::write(&file, roles).unwrap();
     let site = Fixture::with(|it| it.set("AUTH__POLICY_FILE", file.display()));
-    let found = site.ok(&by("root", put("staff", STAFF)))["warnings"].to_string();
+    let found = site.ok(&by("root", put("staff", staff(""))))["warnings"].to_string();
     for (index, (allow, warns)) in cases.into_iter().enumerate() {
         assert_eq!(
             found.contains(&format!("case-{index}-")),
