@@ -189,7 +189,7 @@ impl<'a> ForwardingAttempts<'a> {
                 Step::NoLeader(reason) => {
                     self.cluster.leaders.note_miss(self.shard);
                     self.leaderless_since.get_or_insert_with(Instant::now);
-                    self.last = Some(reason);
+                    self.note_refusal(reason);
                 }
                 Step::Unknown(reason) => {
                     self.unknown_outcome();
@@ -388,6 +388,14 @@ impl<'a> ForwardingAttempts<'a> {
         }
     }
 
+    /// Keeps the reason for the final failure, unless an earlier attempt may be stored. A refusal says that nothing was
+    /// stored, which holds only for its own attempt.
+    fn note_refusal(&mut self, reason: String) {
+        if !self.unresolved.any() {
+            self.last = Some(reason);
+        }
+    }
+
     /// Returns the result if it is final; otherwise records it for the next attempt.
     fn handle_result(&mut self, result: OperationResult, node: NodeId) -> Option<OperationResult> {
         let here = node == self.router.node_id();
@@ -411,7 +419,7 @@ impl<'a> ForwardingAttempts<'a> {
                 | FailureKind::ShuttingDown
                 | FailureKind::NotReady
                 | FailureKind::Overloaded => {
-                    self.last = Some(error.to_string());
+                    self.note_refusal(error.to_string());
                     None
                 }
                 FailureKind::OutcomeUnknown => {
@@ -422,20 +430,20 @@ impl<'a> ForwardingAttempts<'a> {
                 FailureKind::Hypothesis | FailureKind::StorageFull => Some(Err(error)),
                 // An earlier attempt may have committed. The other failures do not rule that out, because they can
                 // occur before the idempotency key is looked up. So report the outcome as unknown.
-                _ if self.unresolved.any() => Some(Err(unknown(&error.detail))),
+                _ if self.unresolved.any() => Some(Err(unknown("a later attempt failed"))),
                 _ => Some(Err(error)),
             },
             Ok(Reply::NotHere { leader, reason }) => {
                 if let Some(led) = leader {
                     self.cluster.leaders.hear(self.shard, led);
                 }
-                self.last = Some(reason);
+                self.note_refusal(reason);
                 None
             }
             Ok(Reply::Transaction(answer)) => match &*answer {
                 // Validation precedes the idempotency key lookup, so an earlier attempt stays unresolved.
-                TransactionAnswer::Invalid(invalid) if self.unresolved.any() => {
-                    Some(Err(unknown(&invalid.to_string())))
+                TransactionAnswer::Invalid(_) if self.unresolved.any() => {
+                    Some(Err(unknown("a later attempt was refused as invalid")))
                 }
                 _ => Some(Ok(Reply::Transaction(answer))),
             },

@@ -176,7 +176,10 @@ impl Router {
         let may_be_applied = is_change && was_sent.load(Ordering::Relaxed);
         answer.map_err(|failure| match failure.kind {
             FailureKind::NoLeader | FailureKind::ShuttingDown if may_be_applied => {
-                Failure::new(FailureKind::OutcomeUnknown, failure.detail)
+                let detail = format!(
+                    "the request was sent to the leader of shard {shard}, which has not answered"
+                );
+                Failure::new(FailureKind::OutcomeUnknown, detail)
             }
             _ => failure,
         })

@@ -67,6 +67,16 @@ async fn what_may_be_stored_is_never_called_not_applied() {
     assert_eq!(told.kind, FailureKind::NoLeader);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_unknown_outcome_does_not_quote_a_later_refusal() {
+    let cell = Cell::new().await;
+    cell.expect(2, &[Fate::Lost]);
+    cell.worlds[0].model.stop_admitting();
+    let told = failure(cell.send(2, support::add(1)).await);
+    assert_eq!(told.kind, FailureKind::OutcomeUnknown);
+    assert!(!told.detail.contains("nothing was stored"), "{told}");
+}
+
 /// An attempt just before the deadline would time out with an unknown outcome.
 #[tokio::test(start_paused = true)]
 async fn a_command_that_every_leader_asked_declines_was_not_stored() {
