@@ -20,6 +20,7 @@ use phalanx_actors::format::phase::PHASE_TYPE;
 use phalanx_actors::format::record::hash_key;
 use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::determinism::NOT_DETERMINISTIC;
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::replay::verify::{Divergence, EventCount, StreamCheck};
 use phalanx_actors::runtime::shapes::ShapeError;
@@ -105,14 +106,18 @@ pub struct Report {
     pub states_compared: u64,
     /// Recorded states skipped because their schema version differs.
     pub states_not_comparable: u64,
+    /// For each type, the recorded states skipped because equal states have different hashes, as with a `HashMap`.
+    pub states_unordered: BTreeMap<String, u64>,
     /// Aggregates without any recorded state that could be compared.
     pub without_recorded_state: u64,
-    /// Aggregates that diverge.
+    /// Aggregates that diverge, from their recorded states or from one replay to the next.
     pub diverging: u64,
     /// Aggregates that cannot be replayed, or have a pending command that no longer parses.
     pub failing: u64,
     /// Aggregate counts for each type unknown to this binary.
     pub unknown_types: BTreeMap<String, u64>,
+    /// Aggregate counts for each type that this binary has retired.
+    pub retired_types: BTreeMap<String, u64>,
     /// Every event type and version that occurs.
     pub event_types: Vec<TypeCount>,
     /// The aggregates that diverge or fail, sorted by type and id. Only the first hundred are listed.
@@ -338,6 +343,7 @@ struct Total {
     without_state: u64,
     diverging: u64,
     failing: u64,
+    unordered: BTreeMap<String, u64>,
     unknown: BTreeMap<String, u64>,
     types: BTreeMap<(String, String, u16), EventCount>,
     findings: BTreeMap<(String, String), Finding>,
@@ -360,7 +366,7 @@ impl Total {
         total
     }
 
-    fn add(&mut self, stream: &StreamName, check: StreamCheck) {
+    fn add(&mut self, stream: &StreamName, mut check: StreamCheck) {
         let kind = stream.aggregate_type();
         self.checked += 1;
         self.sum.events += check.events;
@@ -371,8 +377,16 @@ impl Total {
             let key = (kind.to_owned(), event.clone(), *version);
             self.types.entry(key).or_default().add(count);
         }
-        self.diverging += u64::from(check.divergence.is_some());
+        if check.unordered > 0 {
+            *self.unordered.entry(kind.to_owned()).or_default() += check.unordered;
+        }
+        self.diverging +=
+            u64::from(check.divergence.is_some() || check.nondeterministic_at.is_some());
         self.failing += u64::from(check.failure.is_some());
+        if let Some(sequence) = check.nondeterministic_at {
+            let reason = format!("{NOT_DETERMINISTIC} (first after event {sequence})");
+            check.failure.get_or_insert(reason);
+        }
         if check.divergence.is_none() && check.failure.is_none() {
             return;
         }
@@ -416,8 +430,10 @@ impl Total {
                 count,
             });
         }
+        let (retired_types, unknown_types): (_, BTreeMap<_, _>) =
+            (self.unknown.into_iter()).partition(|(name, _)| types.shapes().is_retired(name));
         Report {
-            ok: self.diverging == 0 && self.failing == 0 && self.unknown.is_empty(),
+            ok: self.diverging == 0 && self.failing == 0 && unknown_types.is_empty(),
             cluster_name: identity.cluster_name.clone(),
             node_id: identity.node_id,
             aggregates,
@@ -425,10 +441,12 @@ impl Total {
             events: self.sum.events,
             states_compared: self.sum.compared,
             states_not_comparable: self.sum.not_comparable,
+            states_unordered: self.unordered,
             without_recorded_state: self.without_state,
             diverging: self.diverging,
             failing: self.failing,
-            unknown_types: self.unknown,
+            unknown_types,
+            retired_types,
             event_types,
             findings: self.findings.into_values().collect(),
             seconds,

@@ -2,6 +2,7 @@
 
 pub mod builds;
 pub(crate) mod compare;
+pub mod determinism;
 pub mod erasure;
 pub mod fold;
 pub mod history;

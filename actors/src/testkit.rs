@@ -2,8 +2,9 @@
 //! projections (see [`projecting`]), inboxes (see [`receiving`]) and hypothetical histories (see [`what_if()`]).
 //!
 //! The kit runs the same pure functions as the runtime. Besides the test's own assertion, each `when` checks
-//! what the runtime relies on: events and state round-trip through their stored form, folding the stored
-//! events gives the live state, and `reconsider` returns an event unchanged in its original state.
+//! what the runtime relies on: a node would start with the type, events and state round-trip through their stored form,
+//! several folds of the stored events give the same state, and `reconsider` returns an event unchanged in its original
+//! state.
 //!
 //! The examples about effects use a `Booking`. `Book` reserves a `Seat`, claims the guest's name and
 //! sets the timer `expiry`; `Pay` cancels the timer, and `Expire` releases the name, as an erasure does.
@@ -27,9 +28,13 @@ use serde::Serialize;
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::schema_of;
+use crate::api::per_type;
 use crate::api::presentation::Viewer;
 use crate::format::effects::Action;
-use crate::format::payload::{self, Encoding};
+use crate::format::finite;
+use crate::format::payload::{self, Encoding, states};
+use crate::replay::determinism::{FOLDS, NOT_DETERMINISTIC};
+use crate::runtime::types::TypeRegistry;
 
 pub use self::command::command;
 pub use self::erasure::Erasure;
@@ -46,10 +51,15 @@ pub use crate::api::request::{Failure, FailureKind};
 pub use crate::format::json_patch::Operation;
 
 /// Starts a test with the aggregate's past events.
+///
+/// # Panics
+/// When a node would not start with the type, or could not store or replay the events.
 #[must_use]
 pub fn given<A: Aggregate>(history: impl IntoIterator<Item = A::Event>) -> Given<A> {
+    registered::<A>();
     let mut given = Given {
         state: A::State::default(),
+        replicas: (1..FOLDS).map(|_| A::State::default()).collect(),
         sequence_number: 0,
         aggregate_id: "test-1".to_owned(),
         now: Timestamp::UNIX_EPOCH,
@@ -62,6 +72,21 @@ pub fn given<A: Aggregate>(history: impl IntoIterator<Item = A::Event>) -> Given
     given
 }
 
+/// A registry that has only `A`. Panics if a node would not start with that type.
+#[expect(clippy::panic, reason = "a test kit reports by panicking")]
+fn registered<A: Aggregate>() -> &'static TypeRegistry {
+    per_type::cached::<A, _>(|| {
+        let mut types = TypeRegistry::default();
+        let added = match A::TYPE.starts_with('_') {
+            true => types.register_hidden::<A>(),
+            false => types.register::<A>(),
+        };
+        added.unwrap_or_else(|error| panic!("{error}"));
+        (types.validate_commands()).unwrap_or_else(|error| panic!("{error}"));
+        types
+    })
+}
+
 /// A command's events with their effects, or its rejection.
 type Decided<A> = Result<(Vec<<A as Aggregate>::Event>, Vec<Action>), <A as Aggregate>::Rejection>;
 
@@ -69,6 +94,8 @@ type Decided<A> = Result<(Vec<<A as Aggregate>::Event>, Vec<Action>), <A as Aggr
 #[derive(Debug, Clone)]
 pub struct Given<A: Aggregate> {
     state: A::State,
+    /// Further folds of the same events, as other nodes make them.
+    replicas: Vec<A::State>,
     sequence_number: u64,
     aggregate_id: String,
     now: Timestamp,
@@ -181,6 +208,8 @@ impl<A: Aggregate> Given<A> {
         let events = A::decide(&self.state, command, &context)?;
         let mut effects = Effects::<A>::new(&context);
         for event in &events {
+            let error = finite::check(event).err().map(|it| it.to_string());
+            assert_eq!(error, None, "an event cannot be stored: {event:?}");
             assert_eq!(
                 &A::reconsider(&self.state, event),
                 event,
@@ -222,6 +251,13 @@ impl<A: Aggregate> Given<A> {
         A::evolve(&mut self.state, &read);
         self.sequence_number += 1;
         let state = &self.state;
+        for replica in &mut self.replicas {
+            A::evolve(replica, &read);
+            assert!(
+                states::is_same(state, replica),
+                "{NOT_DETERMINISTIC}. After {read:?}, one fold has {state:?}, and another {replica:?}"
+            );
+        }
         let json = as_json(state);
         let write = |encoding: Encoding, out: &mut Vec<u8>| encoding.append(out, state);
         // Accept a decoded state whose JSON is equal, even if it lost a field that serde skips. A node would take no

@@ -159,6 +159,19 @@ fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
         }
         writeln!(out)?;
     }
+    for (name, count) in &report.states_unordered {
+        writeln!(
+            out,
+            "NOT COMPARED: {count} recorded states of `{name}`, which has a HashMap or HashSet and so no fixed hash; use \
+             BTreeMap and BTreeSet"
+        )?;
+    }
+    for (name, count) in &report.retired_types {
+        writeln!(
+            out,
+            "NOT COMPARED: {count} aggregates of the retired type `{name}`"
+        )?;
+    }
     for (name, count) in &report.unknown_types {
         writeln!(
             out,
@@ -175,7 +188,7 @@ fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
     if report.ok {
         writeln!(
             out,
-            "ok: this binary reproduces the recorded states from these events"
+            "ok: this binary reproduces the recorded states that it could compare"
         )
     } else {
         writeln!(

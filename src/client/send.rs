@@ -1,5 +1,6 @@
 //! Commands, and their typed replies.
 
+use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_actors::Aggregate;
 use phalanx_actors::format::finite;
-use phalanx_actors::format::variant::{parse_variant, variant_fields, variant_name};
+use phalanx_actors::format::variant::{parse_variant, skipped, variant_fields, variant_name};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer, EventView, Precondition};
 use phalanx_cluster::effects::outcome::Settlement;
@@ -134,12 +135,18 @@ where
 }
 
 /// The name and body that the command would have over HTTP.
-fn encode<C: Serialize>(command: &C) -> Result<(&'static str, Bytes), Error> {
+fn encode<C>(command: &C) -> Result<(&'static str, Bytes), Error>
+where
+    C: Debug + DeserializeOwned + Serialize + 'static,
+{
     const UNSENDABLE: &str = "the command cannot be serialized as JSON";
     let name = variant_name(command);
     let name = name.ok_or_else(|| Error::internal(UNSENDABLE, &"it is not an enum"))?;
     let body = finite::check(command).and_then(|()| variant_fields(command, name));
     let body = body.map_err(|error| Error::internal(UNSENDABLE, &error))?;
+    if let Ok(copy) = parse_variant(name, body.get().as_bytes()) {
+        skipped::check_copy(command, &copy).map_err(|error| Error::internal(UNSENDABLE, &error))?;
+    }
     Ok((name, Bytes::copy_from_slice(body.get().as_bytes())))
 }
 

@@ -41,6 +41,17 @@ use phalanx_modules::EngineOptions;
 use super::process::reload::SettingsFile;
 use super::{NodeError, hidden_types};
 
+/// The names of the samples' aggregate types.
+pub(super) const SAMPLE_TYPES: [&str; 7] = [
+    Account::TYPE,
+    Order::TYPE,
+    Prescription::TYPE,
+    WorkshopDay::TYPE,
+    Transfer::TYPE,
+    StandingOrder::TYPE,
+    Customer::TYPE,
+];
+
 /// Collects a node's aggregate types, transactions, reactors, projections, publications and inboxes.
 #[derive(Debug, Default)]
 pub struct NodeBuilder {
@@ -53,7 +64,6 @@ pub struct NodeBuilder {
     publications: PublicationRegistry,
     refused_publication: Option<PublicationError>,
     refused_inbox: Option<InboxError>,
-    validates_commands: bool,
     /// Whether `samples` was called. The samples are registered only later, once it is known whether the settings
     /// disable them.
     wants_samples: bool,
@@ -75,6 +85,14 @@ impl NodeBuilder {
         if let Err(error) = self.types.register::<A>() {
             self.refused.get_or_insert(error);
         }
+        self
+    }
+
+    /// Declares that the program leaves out the aggregate type of this name on purpose. Without this, a node that has
+    /// events of the type does not start. The events stay in the log, but are no longer served.
+    #[must_use]
+    pub fn retired(mut self, aggregate_type: &'static str) -> Self {
+        self.types.retire(aggregate_type);
         self
     }
 
@@ -126,14 +144,13 @@ impl NodeBuilder {
         }
     }
 
-    /// Validates client commands against the constraints in their JSON Schema, such as
-    /// `#[schemars(range(max = 99))]`. An invalid command gets status 400 with a JSON pointer to the invalid field.
-    ///
-    /// Applies to all types and transactions, whether added before or after this call. Commands that effects send
-    /// are not validated, and a retry of a stored command still gets its stored reply.
+    /// Does nothing: a node always validates commands.
+    #[deprecated(
+        since = "0.7.0",
+        note = "commands are always validated; remove this call"
+    )]
     #[must_use]
-    pub fn validate_commands(mut self) -> Self {
-        self.validates_commands = true;
+    pub fn validate_commands(self) -> Self {
         self
     }
 
@@ -207,8 +224,12 @@ impl NodeBuilder {
 
     /// Adds the samples, if they were asked for and `are_allowed`, which is the setting `modules.samples`.
     pub(crate) fn with_samples(mut self, are_allowed: bool) -> Self {
-        if !self.wants_samples || !are_allowed {
+        if !self.wants_samples {
             return self;
+        }
+        if !are_allowed {
+            // Turning the samples off is not forgetting them.
+            return SAMPLE_TYPES.into_iter().fold(self, Self::retired);
         }
         if self.publications.get(Erasures::NAME).is_none() {
             self = self.publication::<Erasures>();
@@ -278,9 +299,7 @@ impl NodeBuilder {
             return Err(error.into());
         }
         self.application.check()?;
-        if self.validates_commands {
-            self.types.validate_commands()?;
-        }
+        self.types.validate_commands()?;
         // A node with `modules.samples = false` may have no compiled-in types, because it can get all its
         // types from modules.
         if self.types.iter().next().is_none() && settings.modules.samples {

@@ -1,5 +1,5 @@
-//! Background maintenance of the data directory: scrubbing, purging, refreshing snapshots, reserving disk space,
-//! catching up after the directory was copied, and restarting to rebuild an index.
+//! Background maintenance of the data directory: scrubbing, purging, refreshing snapshots, sampling states,
+//! reserving disk space, catching up after the directory was copied, and restarting to rebuild an index.
 
 pub(super) mod ballast;
 pub(super) mod clock_file;
@@ -11,3 +11,4 @@ pub(super) mod reclaim;
 pub(super) mod restart;
 pub(super) mod scrub;
 pub(super) mod snapshots;
+pub(super) mod states;

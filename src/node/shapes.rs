@@ -19,6 +19,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use phalanx_actors::format::catalog::Catalog;
 use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::modules::revision_of;
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::runtime::shapes::{Admitted, Installed, ShapeError, Shapes};
 
@@ -58,12 +59,18 @@ pub enum ShapeFailure {
          load the cluster's shapes"
     )]
     Overtaken,
+    #[error(
+        "the aggregate type `{0}` has events, but this binary does not define it. Start a build that has the type, or \
+         add `.retired(\"{0}\")` to the node's builder to stop serving its aggregates"
+    )]
+    Forgotten(String),
 }
 
 /// Checks this binary's event shapes against the catalog.
 #[derive(Debug)]
 pub(super) struct ShapeCheck {
     data_dir: PathBuf,
+    journal: Journal,
     /// The catalog read from the cache file at startup.
     cached: Catalog,
     /// Why the cache file could not be read.
@@ -95,10 +102,12 @@ impl ShapeCheck {
             }
         };
         let admitted = shapes.admit(&cached)?;
+        check_none_forgotten(shapes, &cached, journal)?;
         let has_backup = !settings.backup.url.trim().is_empty();
         let is_new = journal.blank_check(settings.cluster.shards)();
         let check = Self {
             data_dir,
+            journal: journal.clone(),
             is_shared: !is_alone || has_backup || !is_new,
             cached,
             file_error,
@@ -171,6 +180,7 @@ impl ShapeCheck {
             Err(_) if is_standby && !role.has_caught_up => return Ok(Err(LogError::NotCopied)),
             admitted => admitted?,
         };
+        check_none_forgotten(shapes, &known, &self.journal)?;
         let written = match *admitted.catalog() == recorded {
             true => Ok(()),
             false if is_standby => Err(LogError::NotCopied),
@@ -210,6 +220,27 @@ impl ShapeCheck {
         shapes.release();
         Ok(())
     }
+}
+
+/// Fails if this node has events of a Rust type that the binary neither defines nor retires. A module may have taken the
+/// name of a type that never had any. A shard that cannot be read here is left to the other members.
+fn check_none_forgotten(
+    shapes: &Shapes,
+    catalog: &Catalog,
+    journal: &Journal,
+) -> Result<(), ShapeFailure> {
+    let first_record = |shard, name| {
+        let (stream, _) = journal.list_streams(shard, name, "", None, 1).ok()?.pop()?;
+        journal.peek_stream(shard, &stream, 1, 1).ok()?.pop()
+    };
+    for name in shapes.missing(catalog) {
+        let mut records =
+            (0..journal.layout().shards()).filter_map(|shard| first_record(shard, name));
+        if records.any(|record| revision_of(&record).is_none()) {
+            return Err(ShapeFailure::Forgotten(name.to_owned()));
+        }
+    }
+    Ok(())
 }
 
 /// Reads a stopped node's catalog of event shapes. It merges the catalog in the log, if any, with the cache file.

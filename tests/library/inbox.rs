@@ -137,7 +137,7 @@ fn start() -> (TestNode, Client) {
     let builder = Node::builder()
         .aggregate::<Account>()
         .aggregate::<Fragile>();
-    let node = TestNode::start(builder.inbox::<Tests>().validate_commands());
+    let node = TestNode::start(builder.inbox::<Tests>());
     let mut http = Client::new(node.url().trim_start_matches("http://").parse().unwrap());
     client::store(&mut http, &client::open("a"));
     client::store(&mut http, &client::open("b"));

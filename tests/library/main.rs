@@ -35,6 +35,7 @@ mod schemas;
 mod server;
 mod settings;
 mod shapes;
+mod slips;
 mod tutorial;
 mod unique;
 mod validation;

@@ -1,4 +1,4 @@
-//! `validate_commands()` on every entry point for commands.
+//! Validation on every entry point for commands.
 
 use std::path::Path;
 use std::time::Duration;
@@ -64,9 +64,33 @@ impl Aggregate for Cart {
     }
 }
 
-/// `validate_commands` must also apply to types registered after it.
+/// An earlier release of the cart, without the range.
+#[derive(Debug)]
+struct LaxCart;
+
+#[derive(Debug, Deserialize, JsonSchema)]
+enum LaxCommand {
+    Add { quantity: u32 },
+}
+
+impl Aggregate for LaxCart {
+    const TYPE: &'static str = Cart::TYPE;
+    const DESCRIPTION: &'static str = Cart::DESCRIPTION;
+    type State = ();
+    type Command = LaxCommand;
+    type Event = Event;
+    type Rejection = Rejection;
+
+    fn decide(_: &(), command: LaxCommand, _: &Context<'_>) -> Result<Vec<Event>, Rejection> {
+        let LaxCommand::Add { quantity } = command;
+        Ok(vec![Event::Added { quantity }])
+    }
+
+    fn evolve(_: &mut (), _: &Event) {}
+}
+
 fn validating() -> NodeBuilder {
-    Node::builder().validate_commands().aggregate::<Cart>()
+    Node::builder().aggregate::<Cart>()
 }
 
 fn add(node: &TestNode, id: &str, query: &str, key: Option<&str>, body: &str) -> TestResponse {
@@ -164,7 +188,7 @@ fn what_was_accepted_before_is_still_replayed_and_delivered() {
         })
     };
     let ways = [("plain", "", 201), ("later", "?delay=1ms", 202)];
-    let node = start(Node::builder().aggregate::<Cart>(), directory.path());
+    let node = start(Node::builder().aggregate::<LaxCart>(), directory.path());
     assert_eq!(node.request("POST", "/v1/effects/pause").send().status, 200);
     let first = ways.map(|(id, query, _)| add(&node, id, query, Some("k"), TOO_MANY).body);
     assert_eq!(

@@ -22,12 +22,12 @@ use super::unique::Unique;
 /// names, so `#[serde(rename_all = "kebab-case")]` on the rejection gives codes such as
 /// `insufficient-funds`, and a command variant `OpenAccount { .. }` answers to
 /// `POST .../commands/OpenAccount`. Give each command and event variant named fields (or none:
-/// `Pay {}`), and put `#[serde(deny_unknown_fields)]` on the command enum so that a misspelt field
-/// is an error.
+/// `Pay {}`). A client's command must fit its JSON Schema, and have no field that the schema lacks.
 ///
 /// Events and states may hold any serde type that reads back as it was written: `serde_json::Value`, `flatten`,
 /// `skip_serializing_if`, tagged and untagged enums. The runtime reads each event back before it stores it, and refuses
-/// the command if the result differs, for example because of a `#[serde(skip)]` field.
+/// the command if the result differs, for example because of a `#[serde(skip)]` field. It also refuses an event with a
+/// NaN or an infinity.
 pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// The name in URLs and in the journal, in `snake_case`. Never change it after a release.
     const TYPE: &'static str;
@@ -78,7 +78,7 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     ///
     /// It is called once, when the event is decided, and never on replay. Mark the commands that only
     /// effects and the application's own code may send with `#[schemars(skip)]`: HTTP clients can then
-    /// neither see nor send them.
+    /// neither see nor send them. A [reply](super::effects::Replies) must be such a command.
     fn effects(_state: &Self::State, _event: &Self::Event, _effects: &mut Effects<'_, Self>) {}
 
     /// Checks a command that this aggregate has sent as an effect, just before it is delivered. The check may read

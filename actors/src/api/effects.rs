@@ -27,9 +27,12 @@ pub use self::calls::{
 use self::claims::{Claim, ClaimCommand};
 pub use self::guard::{Guard, GuardError};
 use super::aggregate::{Aggregate, Context};
+use super::evolution::is_in_schema;
 use super::names::{InvalidId, StreamName};
+use super::per_type;
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
-use crate::format::{finite, variant};
+use crate::format::finite;
+use crate::format::variant::{self, skipped};
 
 /// The maximum length of a timer's name, in bytes.
 pub const MAX_TIMER_NAME_BYTES: usize = 200;
@@ -78,6 +81,11 @@ pub(crate) enum EffectError {
         target_type: &'static str,
         reason: String,
     },
+    #[error(
+        "`{0}` is a reply, but any client could send it too; mark it with #[schemars(skip)], or call \
+         `.public_replies()` on the effect before you name its replies"
+    )]
+    PublicReply(String),
     #[error("the target type `{0}` is not registered on this node")]
     UnknownTarget(String),
     #[error("the call `{name}`: {reason}")]
@@ -173,7 +181,10 @@ impl<'a, A: Aggregate> Effects<'a, A> {
 
     fn deliver(&mut self, delivery: Result<Delivery, EffectError>) -> Replies<'_, 'a, A> {
         self.push(delivery.map(|delivery| Action::Deliver(Box::new(delivery))));
-        Replies { effects: self }
+        Replies {
+            effects: self,
+            are_public: false,
+        }
     }
 
     fn push(&mut self, action: Result<Action, EffectError>) {
@@ -236,15 +247,25 @@ impl<'a, A: Aggregate> Effects<'a, A> {
 }
 
 /// Declares the reply commands that this aggregate receives when a sent command has an outcome.
+///
+/// A reply must be marked with `#[schemars(skip)]`, so that no client can fake the outcome.
 #[derive(Debug)]
 pub struct Replies<'e, 'a, A> {
     effects: &'e mut Effects<'a, A>,
+    are_public: bool,
 }
 
 impl<A: Aggregate> Replies<'_, '_, A>
 where
     A::Command: Serialize,
 {
+    /// Allows the replies that follow to be commands that clients may send too.
+    #[must_use]
+    pub fn public_replies(mut self) -> Self {
+        self.are_public = true;
+        self
+    }
+
     /// Sets the reply for when the target accepts.
     pub fn done(self, command: A::Command) -> Self {
         self.reply(&command, Fill::Nothing, |delivery| &mut delivery.done)
@@ -285,6 +306,13 @@ where
         reply: Result<Reply, EffectError>,
         slot: fn(&mut Delivery) -> &mut Option<Reply>,
     ) -> Self {
+        let reply =
+            reply.and_then(
+                |it| match !self.are_public && is_public::<A>(&it.command.name) {
+                    true => Err(EffectError::PublicReply(it.command.name)),
+                    false => Ok(it),
+                },
+            );
         match (
             reply,
             self.effects.list.last_mut().map(|last| &mut last.action),
@@ -296,6 +324,18 @@ where
         }
         self
     }
+}
+
+/// Whether clients may send `A` the command of this name.
+fn is_public<A: Aggregate>(command: &str) -> bool {
+    struct PublicCommands(Vec<&'static str>);
+    let PublicCommands(names) = per_type::cached::<A, _>(|| {
+        let all = variant::variant_names::<A::Command>().unwrap_or_default();
+        let public = all.iter().filter(|name| is_in_schema::<A::Command>(name));
+        PublicCommands(public.copied().collect())
+    });
+    // Clients cannot reach the runtime's own types.
+    !A::TYPE.starts_with('_') && names.contains(&command)
 }
 
 type Hook<A> =
@@ -338,7 +378,7 @@ fn due_us(at: Timestamp) -> i64 {
     at.as_microsecond() + i64::from(at.subsec_nanosecond() % 1000 > 0)
 }
 
-/// Serializes a command for storage, and checks that it parses back.
+/// Serializes a command for storage, and checks that it reads back whole.
 pub(crate) fn json_command<T: Aggregate>(command: &T::Command) -> Result<JsonCommand, EffectError>
 where
     T::Command: Serialize,
@@ -347,11 +387,12 @@ where
         .ok_or_else(|| unreadable::<T>("the command is not an enum"))?;
     finite::check(command).map_err(unreadable::<T>)?;
     let body = variant::variant_fields(command, name).map_err(unreadable::<T>)?;
-    let command = JsonCommand {
+    let json = JsonCommand {
         name: name.to_owned(),
         body: body.get().to_owned(),
     };
-    parse::<T>(&command).map(|_| command)
+    skipped::check_copy(command, &parse::<T>(&json)?).map_err(unreadable::<T>)?;
+    Ok(json)
 }
 
 /// Builds the reply, checking that it parses once its field is filled in.

@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+pub(crate) use self::schema::is_in_schema;
 pub use self::schema::{EventSchema, schema_of};
 use crate::format::codec::CodecError;
 use crate::format::payload::StoredFields;

@@ -213,7 +213,7 @@ impl<'a> Tx<'a> {
     /// transaction returns its own rejection instead.
     ///
     /// Also when the aggregate is not a participant, when [`MAX_ITEMS`] commands have already been sent, or when the
-    /// node validates commands and this one violates its schema.
+    /// command violates its schema.
     pub fn send<A: Aggregate>(&mut self, id: &str, command: A::Command) -> Result<(), Refused>
     where
         A::Command: Serialize,

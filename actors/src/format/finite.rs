@@ -1,5 +1,7 @@
 //! Detects NaN and infinities. `serde_json` writes them as `null`, which reads back as `None`.
 
+use std::fmt::Display;
+
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::Error;
 
@@ -8,6 +10,10 @@ use serde_json::Error;
 /// # Errors
 /// Names the first non-finite float and its field.
 pub fn check<T: Serialize + ?Sized>(value: &T) -> Result<(), Error> {
+    // Tracking the path is slower, so it is done only to name the field.
+    if value.serialize(Floats).is_ok() {
+        return Ok(());
+    }
     serde_path_to_error::serialize(value, Floats).map_err(|error| {
         if error.path().iter().next().is_none() {
             return error.into_inner();
@@ -65,6 +71,10 @@ impl Serializer for Floats {
 
     descend! {
         serialize_some(), serialize_newtype_struct(Name), serialize_newtype_variant(Name, u32, Name),
+    }
+
+    fn collect_str<T: Display + ?Sized>(self, _: &T) -> Result<(), Error> {
+        Ok(())
     }
 
     fn serialize_f32(self, number: f32) -> Result<(), Error> {

@@ -6,6 +6,8 @@
 //!
 //! Invariant: a value is stored only in an encoding in which it has just round-tripped unchanged.
 
+pub(crate) mod states;
+
 use std::any::type_name;
 use std::fmt::{self, Debug, Write as _};
 

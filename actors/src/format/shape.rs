@@ -13,6 +13,7 @@ mod probe;
 pub(crate) mod reader;
 mod restriction;
 pub(crate) mod trace;
+pub(crate) mod unread;
 pub(crate) mod writer;
 
 use std::fmt;
@@ -113,6 +114,20 @@ impl Shape {
                 }
                 _ => false,
             }
+    }
+
+    /// The names of each field and variant within this shape that has aliases.
+    pub(crate) fn aliases(&self) -> Vec<&[String]> {
+        match self.unrestricted() {
+            Self::Option(inner) | Self::List(inner) | Self::Map(_, inner) => inner.aliases(),
+            Self::Tuple(elements) => elements.iter().flat_map(Self::aliases).collect(),
+            Self::Struct(members) | Self::Enum(members) => {
+                let own = members.iter().map(|member| &member.names[..]);
+                let nested = members.iter().flat_map(|member| member.shape.aliases());
+                own.filter(|names| names.len() > 1).chain(nested).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Whether any part is `Any` or `Unknown`.

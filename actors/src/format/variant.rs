@@ -6,7 +6,7 @@
 mod aliases;
 pub(crate) mod json_text;
 mod nulls;
-mod renamed;
+pub mod skipped;
 
 use serde::de::value::StrDeserializer;
 use serde::de::{
@@ -18,7 +18,6 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 pub(crate) use self::aliases::names_by_variant;
-pub(crate) use self::renamed::{renamed_field, renamed_struct_field};
 
 /// The variant's name as serde writes it; `None` when the value is not an enum.
 pub fn variant_name<T: Serialize + ?Sized>(value: &T) -> Option<&'static str> {

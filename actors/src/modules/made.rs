@@ -1,4 +1,4 @@
-//! Checks that a body which one module makes for another has no field that the receiver would drop.
+//! Checks that a body which one module makes for another, or for Rust code, has no field that the receiver would drop.
 //! `crates/engine/runtime/made.js` checks those that a module makes for itself.
 
 use serde::Deserialize;
@@ -7,6 +7,7 @@ use super::module::Code;
 use super::request::{Request, ScriptError};
 use crate::format::calls::CALL_TYPE;
 use crate::format::effects::JsonCommand;
+use crate::format::shape::unread::Unread;
 use crate::format::variant::brief;
 use crate::runtime::types::TypeRegistry;
 
@@ -29,6 +30,9 @@ impl Code {
         kind: &str,
         command: &JsonCommand,
     ) -> Result<(), ScriptError> {
+        if self.makes_loose_bodies() {
+            return Ok(());
+        }
         let receiver = match command.transaction() {
             Some(name) => types.module_transaction(name).map(|it| &*it.code),
             None if kind == CALL_TYPE => (types.call(&command.name))
@@ -36,15 +40,21 @@ impl Code {
                 .map(|it| &*it.code),
             None => types.erased(kind).and_then(|it| it.rules.module_code()),
         };
-        let receiver = receiver.filter(|it| it.name != self.name && !self.makes_loose_bodies());
-        let Some(receiver) = receiver else {
-            return Ok(());
+        let undeclared = match receiver {
+            Some(receiver) if receiver.name == self.name => None,
+            Some(receiver) => {
+                let request = Request::Made {
+                    r#type: kind,
+                    command,
+                };
+                request.send::<Inspected>(&*receiver.script)?.undeclared
+            }
+            None => {
+                let body = command.body.as_bytes();
+                let field = types.unread_field(kind, &command.name, body, Unread::Any);
+                field.map(|name| format!("`{name}`"))
+            }
         };
-        let request = Request::Made {
-            r#type: kind,
-            command,
-        };
-        let Inspected { undeclared } = request.send(&*receiver.script)?;
         undeclared.map_or(Ok(()), |pointer| {
             let name = command.transaction().unwrap_or(&command.name);
             Err(ScriptError::failed(format!(

@@ -184,11 +184,6 @@ impl Revisions {
         revisions
     }
 
-    /// The compiled-in aggregate types.
-    pub fn program_types(&self) -> Option<Arc<TypeRegistry>> {
-        Some(Arc::clone(&self.program.get()?.types))
-    }
-
     pub(crate) fn is_followed(&self) -> bool {
         self.program.get().is_some()
     }

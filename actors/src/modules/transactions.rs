@@ -24,7 +24,7 @@ use crate::api::transaction::{Abort, MAX_ITEMS, Participants, Tx, stream_name};
 use crate::format::effects::JsonCommand;
 use crate::format::variant::{self, Mismatch};
 use crate::runtime::types::{
-    Decide, ErasedType, Prepared, TransactionDescription, TypeRegistry, malformed,
+    Decide, ErasedType, Prepared, Sender, TransactionDescription, TypeRegistry, malformed,
 };
 
 /// The step of a failure in the transaction's own functions. Must match `runtime/main.js`.
@@ -247,7 +247,11 @@ impl TransactionCode {
                 .recipient(participants, sent)
                 .map_err(|it| tx.fail(it))?;
             let JsonCommand { name, body } = &sent.command;
-            let checked = kind.check_schema(name, body.as_bytes());
+            let sender = match self.code.makes_loose_bodies() {
+                true => Sender::Program,
+                false => Sender::Client,
+            };
+            let checked = kind.check_schema(name, body.as_bytes(), sender);
             let mut parsed = checked.and_then(|()| kind.rules.parse_command(name, body.as_bytes()));
             if let Ok(command) = &mut parsed
                 && self.code.makes_loose_bodies()

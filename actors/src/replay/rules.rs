@@ -120,8 +120,13 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// Encodes a state for hashing and sizing. `capacity` is a size hint.
     fn state_bytes(&self, state: &DynState, capacity: usize) -> Result<Vec<u8>, CodecError>;
 
-    /// Whether two states are equal, ignoring the order of the entries in their collections.
+    /// Whether two states are equal, ignoring the order within their maps and sets.
     fn has_same_entries(&self, one: &DynState, other: &DynState) -> bool;
+
+    /// Whether every state that equals this one has its hash. One with a `HashMap` has not.
+    fn has_stable_order(&self, _state: &DynState) -> bool {
+        true
+    }
 
     /// Encodes `snapshot` and appends it to `out`. Fails if the state does not survive encoding and decoding.
     fn append_snapshot(&self, out: &mut Vec<u8>, snapshot: &Replayed) -> Result<(), CodecError>;

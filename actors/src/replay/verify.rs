@@ -2,7 +2,8 @@
 //!
 //! Folds one stream from its first event and compares the results with the state hashes in its
 //! records and with its snapshot. It runs and counts every upcaster that the stream needs, and
-//! writes nothing. A state of another schema version counts as not compared.
+//! writes nothing. A state of another schema version counts as not compared. Where the hashes do not confirm a Rust
+//! type's states, it folds the stream several times and compares the results with each other.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::builds::SnapshotOrigin;
+use super::determinism;
 use super::fold::{LoadError, Replayed, guarded};
 use super::ports::{self, Journal, JournalError};
 use super::rules::{DynState, Rules};
@@ -22,10 +24,6 @@ use crate::format::state_hash::StateHash;
 const CHUNK: usize = 256;
 /// The maximum number of differing fields in a report.
 const MAX_FIELDS: usize = 50;
-/// How many times a state is decoded and hashed again to test whether its hash is deterministic. A mismatch
-/// with the stored hash is reported only for a deterministic hash. A `HashMap` in the state makes the hash
-/// random, which each attempt detects with a probability of about 50% or more.
-const ORDER_PROBES: usize = 64;
 
 /// Upcast counts for one event type and version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -94,8 +92,12 @@ pub struct StreamCheck {
     pub events: u64,
     /// Recorded states that were compared.
     pub compared: u64,
-    /// Recorded states skipped for a different schema version or an unstable hash.
+    /// Recorded states skipped for a different schema version.
     pub not_comparable: u64,
+    /// Recorded states skipped because equal states have different hashes, as with a `HashMap`.
+    pub unordered: u64,
+    /// The first event after which several folds of the stream gave different states.
+    pub nondeterministic_at: Option<u64>,
     /// Event counts, by event type and stored version.
     #[serde(skip)]
     pub types: BTreeMap<(String, u16), EventCount>,
@@ -117,13 +119,32 @@ pub(crate) fn check(
     stream: &StreamName,
     should_stop: &dyn Fn(u64) -> bool,
 ) -> Result<StreamCheck, JournalError> {
+    let mut found = compare_with_records(rules, journal, shard, stream, should_stop)?;
+    let is_unconfirmed = found.unordered > 0 || found.divergence.is_some();
+    if is_unconfirmed && found.failure.is_none() && rules.revision().is_none() {
+        match determinism::first_difference(rules, journal, shard, stream, found.events) {
+            Ok(sequence) => found.nondeterministic_at = sequence,
+            Err(LoadError::Journal(error)) => return Err(error),
+            Err(error) => found.failure = (!error.is_erased()).then(|| error.to_string()),
+        }
+    }
+    Ok(found)
+}
+
+fn compare_with_records(
+    rules: &dyn Rules,
+    journal: &dyn Journal,
+    shard: ShardId,
+    stream: &StreamName,
+    should_stop: &dyn Fn(u64) -> bool,
+) -> Result<StreamCheck, JournalError> {
     let snapshot = journal.read_snapshot(shard, stream)?;
     let snapshot =
         snapshot.filter(|bytes| journal.builds().maker_of(bytes) != SnapshotOrigin::RolledBack);
     let mut checker = Checker::new(rules, snapshot.as_deref());
     let mut checked = 0;
     loop {
-        let records = journal.read_stream(shard, stream, checker.folded.sequence + 1, CHUNK)?;
+        let records = journal.peek_stream(shard, stream, checker.folded.sequence + 1, CHUNK)?;
         for record in &records {
             match checker.take(record) {
                 Ok(()) => {}
@@ -191,6 +212,9 @@ impl<'a> Checker<'a> {
                 Some(agrees) => {
                     compared += 1;
                     same &= agrees;
+                }
+                None if recorded.state_version == self.rules.state_version() => {
+                    self.found.unordered += 1;
                 }
                 None => self.found.not_comparable += 1,
             }
@@ -295,15 +319,8 @@ pub(super) fn has_hash(rules: &dyn Rules, folded: &Replayed, recorded: StateHash
     (agrees || has_stable_order(rules, folded)).then_some(agrees)
 }
 
-/// Whether copies of the state list their entries in the same order.
 fn has_stable_order(rules: &dyn Rules, folded: &Replayed) -> bool {
-    let hash = |of: &Replayed| StateHash::by(rules, &of.state).ok();
-    let original = hash(folded);
-    let snapshot = guarded(|| folded.to_snapshot(rules).map_err(|error| error.to_string()));
-    let copies = std::iter::from_fn(|| Replayed::from_snapshot(rules, snapshot.as_ref().ok()?));
-    copies
-        .take(ORDER_PROBES)
-        .all(|copy| hash(&copy) == original)
+    guarded(|| Ok(rules.has_stable_order(&folded.state))).unwrap_or(true)
 }
 
 /// Whether two states are equal. If their encodings differ, compares their contents, because hash maps and

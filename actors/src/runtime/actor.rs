@@ -8,6 +8,7 @@
 //! it is passivated; a later activation tries again. Commands stored earlier remain valid, and
 //! their retries still get their replies.
 
+mod blocking;
 mod decision;
 mod erased;
 mod keys;

@@ -34,6 +34,7 @@ use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, Lasting}
 use crate::format::effects::{BOOKKEEPING_TYPE, transactions};
 use crate::format::lasting::Refusal;
 use crate::modules::{Revisions, not_installed};
+use crate::replay::determinism::StateDifferences;
 pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 use crate::replay::ports::BoxFuture;
 use crate::replay::unverified::Unverified;
@@ -167,6 +168,13 @@ impl CommandModel {
     #[must_use]
     pub fn unverified(&self) -> &Unverified {
         &self.0.services.unverified
+    }
+
+    /// The Rust types whose replay has given another state on this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_differences(&self) -> &StateDifferences {
+        &self.0.services.differences
     }
 
     /// The current time on the clock that gives events their timestamps.

@@ -84,6 +84,7 @@ impl Admitted {
 
 #[derive(Debug)]
 struct Registered {
+    name: &'static str,
     declare: fn() -> Declared,
     declared: OnceLock<Declared>,
     slot: &'static TranslationSlot,
@@ -93,6 +94,7 @@ struct Registered {
 #[derive(Debug, Default)]
 pub struct Shapes {
     types: Vec<Registered>,
+    retired: Vec<&'static str>,
     /// Whether `hold` is set. Requests check this flag to avoid taking a lock.
     is_held: AtomicBool,
     /// While reading events is blocked, the reason for it.
@@ -102,10 +104,27 @@ pub struct Shapes {
 impl Shapes {
     pub(super) fn register<A: Aggregate>(&mut self) {
         self.types.push(Registered {
+            name: A::TYPE,
             declare: declare::<A>,
             declared: OnceLock::new(),
             slot: schema_of::<A>().translation(),
         });
+    }
+
+    pub(super) fn retire(&mut self, name: &'static str) {
+        self.retired.push(name);
+    }
+
+    /// Whether the program may leave out this type, although it has events.
+    #[must_use]
+    pub fn is_retired(&self, name: &str) -> bool {
+        self.retired.contains(&name)
+    }
+
+    /// The types of other builds that this one neither has nor retires.
+    pub fn missing<'a>(&'a self, recorded: &'a Catalog) -> impl Iterator<Item = &'a str> {
+        let names = recorded.0.keys().map(String::as_str);
+        names.filter(|name| !self.is_retired(name) && self.types.iter().all(|it| it.name != *name))
     }
 
     /// Adds this binary's shapes to a catalog.

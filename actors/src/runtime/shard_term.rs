@@ -33,6 +33,7 @@ use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::phase::Mark;
 use crate::modules::{Revisions, not_installed};
+use crate::replay::determinism::StateDifferences;
 use crate::replay::ports::{Clock, Journal};
 use crate::replay::unverified::Unverified;
 
@@ -73,6 +74,7 @@ pub struct Services {
     pub(crate) transaction_metrics: TransactionMetrics,
     pub(crate) cache: StateCache,
     pub(crate) unverified: Unverified,
+    pub(crate) differences: StateDifferences,
     resident: AtomicUsize,
     /// The sum of [`Occupancy::large_bytes`].
     resident_bytes: AtomicUsize,
@@ -126,6 +128,7 @@ impl Services {
             transaction_metrics: TransactionMetrics::default(),
             cache: StateCache::default(),
             unverified: Unverified::default(),
+            differences: StateDifferences::default(),
             resident: AtomicUsize::new(0),
             resident_bytes: AtomicUsize::new(0),
             max_resident_bytes: usize::MAX,

@@ -22,10 +22,10 @@ pub use self::calls::{CallHandler, CallSetupError};
 use self::description::describe;
 pub(crate) use self::description::{PROBLEM_FIELDS, variants};
 pub(crate) use self::erased::{AnswerReceiver, ErasedType, malformed};
-pub(crate) use self::transactions::{Decide, Prepared, is_reordered};
+pub(crate) use self::transactions::{Decide, ParticipantTypes, Prepared, is_reordered};
 pub use self::transactions::{ListItem, TransactionDescription, TransactionSetupError, list_items};
-pub(crate) use self::validation::CommandSchemas;
 pub use self::validation::SchemaError;
+pub(crate) use self::validation::{CommandSchemas, Sender};
 pub(crate) use self::value_taken::with_value_taken;
 use super::inboxes::InboxRegistry;
 use super::shapes::Shapes;
@@ -37,6 +37,7 @@ use crate::api::request::{Failure, FailureKind};
 pub use crate::api::transaction::members::InvalidTransaction;
 use crate::format::effects::transactions::name_in;
 use crate::format::record::Record;
+use crate::format::shape::unread::Unread;
 use crate::modules::Scripted;
 use crate::replay::fold::guarded;
 use crate::replay::history::RecordedEvent;
@@ -136,6 +137,13 @@ impl TypeRegistry {
         Ok(())
     }
 
+    /// Declares that the program leaves out the type of this name on purpose.
+    pub fn retire(&mut self, name: &'static str) {
+        if let Some(shapes) = Arc::get_mut(&mut self.shapes) {
+            shapes.retire(name);
+        }
+    }
+
     /// Returns a copy of this registry that also has the types of the deployed modules.
     pub(crate) fn with_modules<'a>(
         &self,
@@ -189,7 +197,7 @@ impl TypeRegistry {
         Arc::clone(self.reactors.get(A::TYPE)?).downcast().ok()
     }
 
-    /// Checks that a command parses, and that it matches its schema if validation is enabled. With `is_effect`,
+    /// Checks that a command parses, and that it matches its schema. With `is_effect`,
     /// commands that are hidden from clients are accepted too, and the schema is not checked.
     ///
     /// # Errors
@@ -218,7 +226,7 @@ impl TypeRegistry {
 
     /// Refuses an effect's command or transaction if a field was renamed after the effect was stored. `source` is
     /// the sender's aggregate type, and `kind` is the target's. Checks only senders written in Rust, because
-    /// clients and modules may legitimately send unknown fields.
+    /// the stored bodies of clients and modules may have unknown fields.
     ///
     /// # Errors
     /// As for a body that does not parse.
@@ -234,10 +242,7 @@ impl TypeRegistry {
             .types
             .get(source)
             .is_some_and(|(_, it)| !it.rules.is_module());
-        let renamed = || match name_in(command) {
-            Some(name) => self.transactions.get(name)?.renamed_field(body),
-            None => self.types.get(kind)?.1.rules.renamed_field(command, body),
-        };
+        let renamed = || self.unread_field(kind, command, body, Unread::Renamed);
         let Some(field) = is_typed.then(renamed).flatten() else {
             return Ok(());
         };
@@ -246,6 +251,25 @@ impl TypeRegistry {
              #[serde(alias = \"{field}\")] if it was renamed"
         );
         Err(Failure::new(FailureKind::MalformedBody, detail))
+    }
+
+    /// Returns a field of `body` that a command or transaction in Rust would ignore.
+    pub(crate) fn unread_field(
+        &self,
+        kind: &str,
+        command: &str,
+        body: &[u8],
+        which: Unread,
+    ) -> Option<String> {
+        match name_in(command) {
+            Some(name) => self.transactions.get(name)?.unread_field(body, which),
+            None => self
+                .types
+                .get(kind)?
+                .1
+                .rules
+                .unread_field(command, body, which),
+        }
     }
 
     /// The inboxes that send commands to these types.

@@ -1,11 +1,10 @@
-//! Parses a command like a node that enforces schemas.
+//! Parses a command like a node.
 
 use crate::api::aggregate::Aggregate;
 use crate::api::request::Failure;
 use crate::format::variant;
-use crate::runtime::types::TypeRegistry;
 
-/// Parses and validates a command from its name and JSON body, as a node with `validate_commands()` would.
+/// Parses and validates a command from its name and JSON body, as a node would.
 ///
 /// # Errors
 /// The node's refusal. For a body that does not parse or violates the schema, `pointer` names the place.
@@ -15,10 +14,7 @@ use crate::runtime::types::TypeRegistry;
 #[expect(clippy::panic, reason = "a test kit reports by panicking")]
 #[track_caller]
 pub fn command<A: Aggregate>(name: &str, body: &str) -> Result<A::Command, Failure> {
-    let mut types = TypeRegistry::default();
-    (types.register::<A>()).unwrap_or_else(|error| panic!("{error}"));
-    (types.validate_commands()).unwrap_or_else(|error| panic!("{error}"));
-    types.check_command(A::TYPE, name, body.as_bytes(), false)?;
+    super::registered::<A>().check_command(A::TYPE, name, body.as_bytes(), false)?;
     let command = variant::parse_variant(name, body.as_bytes());
     Ok(command.unwrap_or_else(|mismatch| {
         panic!(

@@ -95,6 +95,7 @@ impl<P: Projection> Projecting<P> {
     /// When the event cannot be stored.
     #[must_use]
     pub fn when<A: Aggregate>(mut self, id: &str, event: A::Event) -> Self {
+        super::registered::<A>();
         let (stream, sequence) = self.next_of(A::TYPE, id);
         let circumstances = CommandMetadata {
             principal: self.principal.as_deref().unwrap_or_default(),

@@ -33,6 +33,7 @@ enum Failed {
 #[track_caller]
 #[expect(clippy::panic, reason = "a test kit reports by panicking")]
 pub fn shapes<A: Aggregate>(path: impl AsRef<Path>) {
+    super::registered::<A>();
     let path = path.as_ref();
     let may_write = std::env::var_os("CI").is_none_or(|value| value.is_empty());
     if let Err(error) = check::<A>(path, may_write) {

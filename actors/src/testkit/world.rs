@@ -115,6 +115,7 @@ impl World {
     /// ```
     #[must_use]
     pub fn aggregate<A: Aggregate>(mut self) -> Self {
+        super::registered::<A>();
         self.types.entry(A::TYPE).or_insert_with(|| {
             Box::new(Instances::<A> {
                 by_id: BTreeMap::new(),

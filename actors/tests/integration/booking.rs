@@ -64,10 +64,16 @@ pub(crate) struct BookingState {
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) enum BookingCommand {
-    Book { seat: String, guest: String },
+    Book {
+        seat: String,
+        guest: String,
+    },
     Pay {},
     Expire {},
-    Fail { code: String },
+    #[schemars(skip)]
+    Fail {
+        code: String,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -77,7 +77,10 @@ impl Aggregate for Probe {
             "too many" => (0..3).for_each(|_| effects.cancel("t")),
             "send" => {
                 let replies = effects.send::<Self>("other", plain());
-                replies.done(plain()).rejected_with(plain(), "effect");
+                replies
+                    .public_replies()
+                    .done(plain())
+                    .rejected_with(plain(), "effect");
             }
             "invalid id" => {
                 effects.send::<Self>("no id", plain());
@@ -87,7 +90,7 @@ impl Aggregate for Probe {
             }
             "unknown field" => {
                 let replies = effects.send::<Self>("other", plain());
-                replies.rejected_with(plain(), "reason");
+                replies.public_replies().rejected_with(plain(), "reason");
             }
             _ => {}
         }

@@ -62,7 +62,10 @@ impl Aggregate for Erasable {
         match state.total {
             ..0 => return Err(OWES),
             7 => {
-                effects.erase::<Self>("child").rejected(Command::Nothing {});
+                effects
+                    .erase::<Self>("child")
+                    .public_replies()
+                    .rejected(Command::Nothing {});
             }
             13 => effects.timer("late", effects.now(), Command::Nothing {}),
             _ => {}

@@ -25,6 +25,7 @@ mod release;
 mod residency;
 mod serde_types;
 mod shapes;
+mod slips;
 mod snapshots;
 mod state_cache;
 mod support;

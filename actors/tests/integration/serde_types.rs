@@ -327,7 +327,7 @@ fn a_state_that_would_lose_a_field_gets_no_snapshot() {
         state: vec![Forgetful { secret }],
         ..Folded::default()
     };
-    assert!(folded(0).to_snapshot().is_ok());
+    assert!(folded(0).to_snapshot().is_err());
     let refused = folded(7).to_snapshot().unwrap_err().to_string();
     assert!(refused.contains("Forgetful"), "{refused}");
 }

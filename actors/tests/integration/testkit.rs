@@ -24,7 +24,7 @@ fn booking() -> Outcome<Booking> {
 }
 
 #[track_caller]
-fn panics<T>(words: &str, test: impl FnOnce() -> T) {
+pub(crate) fn panics<T>(words: &str, test: impl FnOnce() -> T) {
     let panic = catch_unwind(AssertUnwindSafe(test)).err().expect("a panic");
     let message = panic.downcast::<String>().unwrap();
     assert!(message.contains(words), "{message}");

@@ -41,7 +41,7 @@ use super::listener::bind;
 use crate::client::Client;
 use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
-use crate::node::care::{ballast, clock_file, expired_keys, lease, reclaim};
+use crate::node::care::{ballast, clock_file, expired_keys, lease, reclaim, states};
 use crate::node::core::{Core, CoreDeps};
 use crate::node::members::other_clusters::NonMemberProbe;
 use crate::node::members::{Members, founding};
@@ -439,6 +439,10 @@ impl<'a> Launch<'a> {
         let (settings, journal) = (self.settings, self.journal.clone());
         self.spawn("metrics", metrics::upkeep(prometheus));
         self.spawn("scrub", Scrubber::new(settings, journal.clone()).run());
+        self.spawn(
+            "state-sample",
+            states::run(journal.clone(), self.core.model.clone()),
+        );
         let retention = Duration::from_secs(settings.journal.idempotency_retention_s);
         self.spawn(
             "expired-keys",
@@ -460,7 +464,15 @@ impl<'a> Launch<'a> {
         catalog: impl Fn() -> Catalog + Send + Sync + 'static,
     ) -> Doctor {
         let (journal, clock) = (self.journal.clone(), Arc::clone(&self.clock));
-        Doctor::new(self.settings, warnings, catalog, journal, clock)
+        let differences = self.core.model.state_differences().clone();
+        Doctor::new(
+            self.settings,
+            warnings,
+            catalog,
+            journal,
+            clock,
+            differences,
+        )
     }
 
     fn http_app(

@@ -15,11 +15,12 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold::LoadError;
-use phalanx_actors::replay::ports::Journal as _;
-use phalanx_actors::replay::refresh::{RefreshError, SHORT_STREAM_EVENTS, count_state_difference};
+use phalanx_actors::replay::refresh::{RefreshError, SHORT_STREAM_EVENTS};
 use phalanx_base::util::aligned_interval::GRANULARITY;
 use phalanx_journal::Journal;
 use tokio::time::{Instant, sleep};
+
+use super::states::report_divergence;
 
 /// After each step, the task pauses for this many times the step's duration, so it uses at most a quarter of a thread.
 const PAUSE_FACTOR: u32 = 3;
@@ -34,9 +35,6 @@ const ROUND_INTERVAL: Duration = GRANULARITY;
 const SWEEP_SLICE: Duration = Duration::from_secs(2);
 /// Capacity of `Snapshotter::failed`.
 const MAX_FAILED: usize = 16_384;
-/// Streams sampled per type and shard, to compare this binary's replay with states recorded by earlier binaries.
-const SAMPLED_STREAMS: usize = 32;
-const SAMPLED_RECORDS: u64 = 256;
 
 /// The position of a scan for streams that need new snapshots.
 #[derive(Debug, Default)]
@@ -74,7 +72,6 @@ impl Snapshotter {
         self.model.compiled_types().shapes().released().await;
         let revisions = Arc::clone(self.model.revisions());
         let (mut sweep, mut needs_sweep, mut revision) = (None, true, revisions.number());
-        let mut needs_sample = self.journal.builds().history().len() > 1;
         loop {
             sleep(ROUND_INTERVAL).await;
             if revision != revisions.number() {
@@ -95,7 +92,6 @@ impl Snapshotter {
             }
             match sweep.take() {
                 Some(begun) => sweep = self.sweep_slice(begun).await,
-                None if std::mem::take(&mut needs_sample) => self.compare_sample().await,
                 None if !self.model.unverified().is_empty() => {}
                 None => tokio::select! {
                     biased;
@@ -103,34 +99,6 @@ impl Snapshotter {
                     () = self.model.unverified().added() => {}
                     () = revisions.passed(revision) => {}
                 },
-            }
-        }
-    }
-
-    /// Replays a sample of streams, and warns if a state differs from the one that an earlier binary recorded under
-    /// the same state version.
-    async fn compare_sample(&mut self) {
-        let types = self.model.revisions().program_types();
-        let Some(types) = types else { return };
-        for shard in 0..self.model.shards() {
-            for kind in types.iter().map(|it| it.name) {
-                let types = Arc::clone(&types);
-                let compare = move |journal: &Journal| {
-                    let streams = journal
-                        .list_streams(shard, kind, "", None, SAMPLED_STREAMS)
-                        .ok()?;
-                    streams.into_iter().find_map(|(stream, _)| {
-                        let check = types
-                            .verify_until(journal, shard, &stream, &|records| {
-                                records >= SAMPLED_RECORDS
-                            })?
-                            .ok()?;
-                        Some((stream, check.divergence?.sequence_number))
-                    })
-                };
-                if let Some((stream, sequence)) = self.paced(compare).await {
-                    report_difference(&stream, sequence);
-                }
             }
         }
     }
@@ -163,7 +131,9 @@ impl Snapshotter {
             // A deployment intervened, so the stream still needs a replay with the new code.
             Ok(()) if revision != self.model.revisions().number() => return,
             Ok(()) => {}
-            Err(RefreshError::Diverged { sequence }) => report_difference(&stream, sequence),
+            Err(RefreshError::Diverged { sequence }) => {
+                report_divergence(&self.model, &stream, sequence)
+            }
             Err(RefreshError::Load(error)) if error.is_postponed() => {
                 return self.model.unverified().add(&stream, sequence);
             }
@@ -230,10 +200,4 @@ impl Snapshotter {
         }
         outcome
     }
-}
-
-fn report_difference(stream: &StreamName, sequence: u64) {
-    count_state_difference();
-    let error = RefreshError::Diverged { sequence };
-    tracing::warn!(%stream, %error, "an aggregate's replayed state differs from the one that earlier code recorded; serving the new state");
 }

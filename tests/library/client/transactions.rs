@@ -223,7 +223,7 @@ async fn a_retry_is_replayed_from_a_later_participant_where_other_requests_are_i
 
 #[tokio::test]
 async fn bad_input_is_refused_with_its_cause_and_stores_nothing() {
-    let node = TestNode::start_with(program().validate_commands(), |settings| {
+    let node = TestNode::start_with(program(), |settings| {
         settings.cluster.shards = 2;
         settings.http.max_body_bytes = 4096;
     });

@@ -95,6 +95,7 @@ impl Aggregate for Sender {
                         urgent: false,
                     },
                 )
+                .public_replies()
                 .rejected_with(Step::Failed { reason }, "reason");
         }
     }

@@ -101,6 +101,7 @@ impl Aggregate for Relay {
                 };
                 effects
                     .send::<Relay>(to, Step::Note { note: 7 })
+                    .public_replies()
                     .done(answered.clone())
                     .rejected_with(answered, "rejection");
             }

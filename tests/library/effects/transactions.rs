@@ -46,7 +46,10 @@ impl<const TAKES_REPLIES: bool> Aggregate for Till<TAKES_REPLIES> {
         let (charge, now) = (Charge { fee: Some(250) }, effects.now());
         match step {
             Step::Send {} => {
-                effects.transact(charge).done(Step::Reply { is_done: true });
+                effects
+                    .transact(charge)
+                    .public_replies()
+                    .done(Step::Reply { is_done: true });
             }
             Step::SetTimer {} => effects.timer_transaction("charge", now, charge),
             Step::Book { .. } | Step::Reply { .. } => {}

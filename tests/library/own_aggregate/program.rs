@@ -19,7 +19,6 @@ struct GuestListState {
 
 /// What a client may ask for: imperative names, named fields.
 #[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 enum GuestListCommand {
     /// Opens the list with the given number of places.
     OpenList {
@@ -150,7 +149,6 @@ fn main() -> ExitCode {
         Node::builder()
             .aggregate::<GuestList>()
             .projection::<Guests>()
-            .validate_commands()
     })
 }
 

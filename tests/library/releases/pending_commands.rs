@@ -79,6 +79,7 @@ impl Aggregate for Writer {
                 let id = effects.aggregate_id();
                 effects
                     .send::<Self>(id, Commands::Echo {})
+                    .public_replies()
                     .done(Commands::Heard {});
             }
         }

@@ -74,7 +74,7 @@ macro_rules! build {
                         let record = |event| CourseCommand::Record { event };
                         effects
                             .send::<Course>(other, record(json!({"Followed": {"who": "saga"}})))
-                            .done(record(json!({"Unfollowed": {"who": who}})));
+                            .public_replies().done(record(json!({"Unfollowed": {"who": who}})));
                     }
                 }
 

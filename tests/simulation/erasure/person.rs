@@ -75,6 +75,7 @@ impl Aggregate for Person {
             Step::Tell { to, text } => {
                 effects
                     .send::<Self>(&to, Step::Hear { text })
+                    .public_replies()
                     .done(Step::Reply { is_done: true })
                     .rejected(Step::Reply { is_done: false });
             }

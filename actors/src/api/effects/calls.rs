@@ -15,6 +15,7 @@ use super::{EffectError, Effects, Replies, json_command, target};
 use crate::api::aggregate::Aggregate;
 use crate::api::names::StreamName;
 use crate::format::effects::{Delivery, Fill, JsonCommand, Reply};
+use crate::format::variant::skipped;
 use crate::format::{calls, finite};
 
 /// The maximum size of a call's output as JSON, in bytes.
@@ -250,6 +251,8 @@ fn delivery<C: Call>(source: &StreamName, call: &C) -> Result<Delivery, EffectEr
     let target = target.ok_or_else(|| {
         invalid::<C>("its name must be 1 to 64 characters from a-z, 0-9, `_` and `-`")
     })?;
+    let kept = skipped::check_type::<C>().and(skipped::check_type::<C::Output>());
+    kept.map_err(|error| invalid::<C>(error.to_string()))?;
     let body = finite::check(call)
         .and_then(|()| serde_json::to_string(call))
         .and_then(|body| serde_json::from_str::<C>(&body).map(|_| body))
@@ -280,6 +283,13 @@ impl<A: Aggregate, C: Call> CallReplies<'_, '_, A, C>
 where
     A::Command: Serialize,
 {
+    /// Allows the replies that follow to be commands that clients may send too.
+    #[must_use]
+    pub fn public_replies(mut self) -> Self {
+        self.replies = self.replies.public_replies();
+        self
+    }
+
     /// Sets the reply for when the handler returns an output.
     pub fn done(mut self, command: A::Command) -> Self {
         self.replies = self.replies.done(command);

@@ -9,7 +9,8 @@ use crate::api::transaction::Transaction;
 use crate::format::effects::cron::Cron;
 use crate::format::effects::transactions::command_name;
 use crate::format::effects::{Delivery, JsonCommand, Timer};
-use crate::format::{finite, variant};
+use crate::format::finite;
+use crate::format::variant::{self, skipped};
 
 impl<'a, A: Aggregate> Effects<'a, A> {
     /// Sends a transaction, which must be registered on the node. It has exactly one outcome. A rejection's code comes
@@ -67,7 +68,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
     }
 }
 
-/// Serializes a transaction for storage, and checks that it parses back.
+/// Serializes a transaction for storage, and checks that it reads back whole.
 pub(crate) fn json_transaction<T: Transaction + Serialize>(
     transaction: &T,
 ) -> Result<JsonCommand, EffectError> {
@@ -77,7 +78,8 @@ pub(crate) fn json_transaction<T: Transaction + Serialize>(
     };
     finite::check(transaction).map_err(|it| unreadable(it.to_string()))?;
     let body = serde_json::to_string(transaction).map_err(|it| unreadable(it.to_string()))?;
-    variant::parse_object::<T>(body.as_bytes()).map_err(|it| unreadable(it.detail))?;
+    let copy = variant::parse_object(body.as_bytes()).map_err(|it| unreadable(it.detail))?;
+    skipped::check_copy(transaction, &copy).map_err(|it| unreadable(it.to_string()))?;
     Ok(JsonCommand {
         name: command_name(T::NAME),
         body,

@@ -1,9 +1,6 @@
 //! Encodes and decodes the stored events of one aggregate type, through its upcasters.
 
-use std::any::{Any, TypeId};
-use std::collections::HashMap;
 use std::fmt;
-use std::sync::{OnceLock, RwLock};
 
 use bincode::error::DecodeError;
 use schemars::JsonSchema;
@@ -14,6 +11,7 @@ use serde_json::value::RawValue;
 use super::translation::{Translation, TranslationSlot};
 use super::{History, OldVersion, Upcast, UpcasterError, Upcasters, mask_newer_build};
 use crate::api::aggregate::Aggregate;
+use crate::api::per_type;
 use crate::format::catalog::{DeclaredEvent, Fields};
 use crate::format::codec::{self, CodecError};
 use crate::format::payload::{self, Encoding, StoredFields, Unstorable};
@@ -323,7 +321,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
 }
 
 /// Whether the enum's JSON Schema has a variant of this name. Schemas omit aliases.
-fn is_in_schema<E: JsonSchema>(name: &str) -> bool {
+pub(crate) fn is_in_schema<E: JsonSchema>(name: &str) -> bool {
     let root = schemars::schema_for!(E).to_value();
     let mut alternatives = root["oneOf"]
         .as_array()
@@ -338,26 +336,8 @@ fn is_in_schema<E: JsonSchema>(name: &str) -> bool {
     })
 }
 
-/// One schema per aggregate type, created on first use.
-static SCHEMAS: OnceLock<RwLock<HashMap<TypeId, &'static (dyn Any + Send + Sync)>>> =
-    OnceLock::new();
-
 /// The event schema of the aggregate type `A`.
 #[must_use]
 pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
-    let schemas = SCHEMAS.get_or_init(RwLock::default);
-    let key = TypeId::of::<A>();
-    let known = {
-        let schemas = schemas.read().unwrap_or_else(|broken| broken.into_inner());
-        schemas.get(&key).copied()
-    };
-    if let Some(known) = known.and_then(|known| known.downcast_ref()) {
-        return known;
-    }
-    // Leaked once per type; if two threads race, one schema goes unused.
-    let made: &'static EventSchema<A::Event> =
-        Box::leak(Box::new(EventSchema::new(A::upcasters())));
-    let mut schemas = schemas.write().unwrap_or_else(|broken| broken.into_inner());
-    let first: &'static (dyn Any + Send + Sync) = *schemas.entry(key).or_insert(made);
-    first.downcast_ref().unwrap_or(made)
+    per_type::cached::<A, _>(|| EventSchema::new(A::upcasters()))
 }

@@ -10,7 +10,7 @@ use super::event::{Body, DecodedEvent, Handler, Origin};
 use super::extras::{Link, add_derived};
 use super::scope::{DeleteOwned, Scope};
 use super::state_rows::{self, missing_field};
-use super::subscriptions::{Erased, ErasedFn, NoEvents};
+use super::subscriptions::{Erased, ErasedFn, NoEvents, StateSource};
 use super::table::{Table, is_name};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::format::erasure;
@@ -228,8 +228,8 @@ impl ProjectionDefinition {
         if !subscriptions.is_scoped {
             return Ok(definition);
         }
-        let schema = (subscriptions.state.as_ref()).and_then(|state| state.schema.as_ref());
-        let missing = schema.and_then(|schema| missing_field(definition.tables.first()?, schema));
+        let state = subscriptions.state.as_ref();
+        let unfit = state.and_then(|state| unfit_state(definition.tables.first()?, state));
         let problem = if definition.handlers.len() != 1 {
             "a per-aggregate view must subscribe to exactly one aggregate type".to_owned()
         } else if !definition.on_erased.is_empty() {
@@ -237,8 +237,8 @@ impl ProjectionDefinition {
         } else if subscriptions.in_time_order {
             "a per-aggregate view does not depend on the order of different aggregates' events, so remove \
              `in_time_order`".to_owned()
-        } else if let Some(column) = missing {
-            format!("the state has no field `{column}`")
+        } else if let Some(reason) = unfit {
+            reason
         } else {
             return definition.scoped(Scope {
                 is_on_demand: subscriptions.is_on_demand,
@@ -324,6 +324,20 @@ impl ProjectionDefinition {
             handlers,
             ..self
         }
+    }
+}
+
+/// Why the table cannot show this state.
+fn unfit_state(table: &Table, state: &StateSource) -> Option<String> {
+    if let Err(skipped) = state.storable {
+        return Some(format!(
+            "the view must store the state, but {skipped}; keep the field, and hide it from clients with `present`"
+        ));
+    }
+    let (schema, initial) = state.fields.as_ref()?;
+    match missing_field(table, schema) {
+        Some(column) => Some(format!("the state has no field `{column}`")),
+        None => state_rows::columns::unfit(table, schema, initial),
     }
 }
 

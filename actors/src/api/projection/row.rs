@@ -67,15 +67,28 @@ impl From<i64> for Value {
     }
 }
 
-impl From<i32> for Value {
-    fn from(number: i32) -> Self {
-        Self::Integer(number.into())
+macro_rules! from_integers {
+    ($($integer:ty),*) => {$(
+        impl From<$integer> for Value {
+            fn from(number: $integer) -> Self {
+                Self::Integer(number.into())
+            }
+        }
+    )*};
+}
+
+from_integers!(i8, i16, i32, u8, u16, u32);
+
+/// A number beyond `i64::MAX` becomes its digits, which an integer column refuses.
+impl From<u64> for Value {
+    fn from(number: u64) -> Self {
+        i64::try_from(number).map_or_else(|_| number.to_string().into(), Self::Integer)
     }
 }
 
-impl From<u32> for Value {
-    fn from(number: u32) -> Self {
-        Self::Integer(number.into())
+impl From<usize> for Value {
+    fn from(number: usize) -> Self {
+        (number as u64).into()
     }
 }
 

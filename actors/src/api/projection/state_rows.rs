@@ -6,6 +6,7 @@
 //! a state gives no valid row, the aggregate has a dead letter and no row, but its later events are still folded.
 
 mod batch;
+pub(super) mod columns;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;

@@ -13,6 +13,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::evolution::{Upcast, schema_of};
 use crate::api::names::ShardId;
 use crate::format::record::{Record, RecordView};
+use crate::format::variant::skipped::{self, SkippedField};
 use crate::format::{erasure, variant};
 use crate::replay::fold::guarded_rules;
 use crate::replay::rules::{DynState, Native, RuleError, Rules};
@@ -43,8 +44,10 @@ pub struct Subscriptions {
 #[derive(Debug)]
 pub(super) struct StateSource {
     pub(super) identity: String,
-    /// The state's JSON Schema, if its fields are copied to columns.
-    pub(super) schema: Option<serde_json::Value>,
+    /// The state's JSON Schema and its default as JSON, if its fields are copied to columns.
+    pub(super) fields: Option<(serde_json::Value, serde_json::Value)>,
+    /// Whether the view can store the state and read it back.
+    pub(super) storable: Result<(), SkippedField>,
 }
 
 impl Subscriptions {
@@ -136,7 +139,11 @@ impl Subscriptions {
         let schema = schemars::schema_for!(A::State).to_value();
         self.state = Some(StateSource {
             identity: state_identity(A::STATE_SCHEMA_VERSION, &schema),
-            schema: row.is_none().then_some(schema),
+            fields: row.is_none().then(|| {
+                let initial = serde_json::to_value(A::State::default());
+                (schema, initial.unwrap_or_default())
+            }),
+            storable: skipped::check_state::<A::State>(),
         });
         let handler = StateHandler::new(Arc::new(Native::<A>::new()), row);
         self.handlers.push((A::TYPE, Arc::new(handler)));

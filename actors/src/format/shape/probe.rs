@@ -4,6 +4,7 @@
 //! values that are read on the way there, such as earlier tuple elements, must be supplied. Each gets a
 //! *sample*: candidates are tried until its type accepts one.
 
+use std::alloc::Layout;
 use std::any::type_name;
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -106,6 +107,10 @@ pub(super) struct Findings {
     pub(super) types: Vec<&'static str>,
     /// The Rust type of the field, element or variant's content at the path's end.
     pub(super) declared_type: Option<&'static str>,
+    /// The size of that type, in bytes.
+    pub(super) declared_size: Option<usize>,
+    /// The name and layout of the struct at the path's end, if its `Deserialize` is derived.
+    pub(super) derived_struct: Option<(&'static str, Layout)>,
     pub(super) is_accepted: bool,
     /// Identifies a field or variant; equal for all its aliases.
     pub(super) identity: Option<u64>,
@@ -247,6 +252,7 @@ impl<'a> Probe<'a> {
         if self.is_at_end() {
             let findings = &mut self.prober.borrow_mut().findings;
             findings.declared_type = Some(type_name::<T>());
+            findings.declared_size = Some(size_of::<T>());
             findings.is_accepted = result.is_ok();
         }
         result
@@ -532,6 +538,11 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         visitor: V,
     ) -> Result<V::Value, Stop> {
         let probe = self.note_type(type_name::<V::Value>());
+        // This is the name that serde's derive macro gives its visitors.
+        if probe.is_at_end() && type_name::<V>().contains("::__Visitor") {
+            let found = (type_name::<V::Value>(), Layout::new::<V::Value>());
+            probe.prober.borrow_mut().findings.derived_struct = Some(found);
+        }
         probe.structure(fields, visitor)
     }
 

@@ -1,6 +1,7 @@
 //! Discovers a type's serialized structure by [probing](super::probe) its `Deserialize` implementation, one nested
 //! field or variant at a time.
 
+use std::alloc::Layout;
 use std::cell::RefCell;
 
 use serde::de::DeserializeOwned;
@@ -8,6 +9,7 @@ use serde::de::DeserializeOwned;
 use super::probe::{self, Findings, Prober, Query, Request, Step, Subject};
 use super::restriction::Restriction;
 use super::{Member, Shape};
+use crate::api::per_type;
 
 /// Deeper shapes are `Unknown`, which keeps a shape's JSON within `serde_json`'s nesting limit.
 const MAX_DEPTH: usize = 36;
@@ -26,6 +28,25 @@ pub(crate) fn of_variant<T: DeserializeOwned>(index: u32) -> Shape {
     Tracer::new(probe::subject::<T>, vec![Step::Variant(index)]).shape()
 }
 
+/// What tracing has found out about a type.
+pub(crate) struct Traced {
+    pub(crate) shape: Shape,
+    /// The structs within it that have a field which serde does not read. If the type is an enum, each comes with the
+    /// index of its variant.
+    pub(crate) skipping: Vec<(Option<u32>, &'static str)>,
+}
+
+/// Traces a type once for the whole process.
+pub(crate) fn cached<T: DeserializeOwned + 'static>() -> &'static Traced {
+    per_type::cached::<T, _>(|| {
+        let mut tracer = Tracer::new(probe::subject::<T>, Vec::new());
+        Traced {
+            shape: tracer.shape(),
+            skipping: tracer.skipping,
+        }
+    })
+}
+
 struct Tracer {
     subject: Subject,
     prober: RefCell<Prober>,
@@ -33,6 +54,7 @@ struct Tracer {
     /// The Rust types of the shapes that enclose the one being traced, outermost first.
     ancestors: Vec<Vec<&'static str>>,
     places: usize,
+    skipping: Vec<(Option<u32>, &'static str)>,
 }
 
 impl Tracer {
@@ -43,6 +65,7 @@ impl Tracer {
             path,
             ancestors: Vec::new(),
             places: 0,
+            skipping: Vec::new(),
         }
     }
 
@@ -55,14 +78,19 @@ impl Tracer {
         if self.ancestors.len() >= MAX_DEPTH || self.places > MAX_PLACES {
             return Shape::Unknown;
         }
-        let Findings { request, types, .. } = self.ask(Query::Nothing);
+        let Findings {
+            request,
+            types,
+            derived_struct,
+            ..
+        } = self.ask(Query::Nothing);
         let is_same = |ancestor: &Vec<&str>| ancestor.iter().any(|name| types.contains(name));
         if let Some(skipped) = self.ancestors.iter().rev().position(is_same) {
             return Shape::Recursive(skipped + 1);
         }
         let rust_type = types.last().copied().unwrap_or_default();
         self.ancestors.push(types);
-        let shape = match request {
+        let shape = match request.clone() {
             None => Shape::Unknown,
             Some(Request::Leaf(shape)) => self.primitive(shape, rust_type),
             Some(Request::Option) => Shape::Option(self.below(Step::Inner).into()),
@@ -82,8 +110,31 @@ impl Tracer {
                 Shape::Enum(variants.map(variant).collect())
             }
         };
+        if let (Some((name, layout)), Some(Request::Struct(names))) = (derived_struct, request)
+            && !is_adjacently_tagged(&shape)
+            && self.has_unread_bytes(names, layout)
+        {
+            let variant = match self.path.first() {
+                Some(Step::Variant(index)) => Some(*index),
+                _ => None,
+            };
+            self.skipping.push((variant, name));
+        }
         self.ancestors.pop();
         shape
+    }
+
+    /// Whether a struct is larger than the fields that serde reads. Nothing else shows a `#[serde(skip)]`. The compiler
+    /// orders fields so that all padding is at the end, where a small skipped field can hide.
+    fn has_unread_bytes(&mut self, names: &'static [&'static str], layout: Layout) -> bool {
+        let sizes = self.group(names).into_iter().map(|names| {
+            self.path.push(Step::Field(names.first()?));
+            let size = self.ask(Query::Nothing).declared_size;
+            self.path.pop();
+            size
+        });
+        let read = sizes.sum::<Option<usize>>();
+        read.is_some_and(|read| read.next_multiple_of(layout.align()) < layout.size())
     }
 
     fn below(&mut self, step: Step) -> Shape {
@@ -184,6 +235,16 @@ impl Tracer {
         let mut rest = names;
         let runs = identities.chunk_by(|a, b| a.is_some() && a == b);
         runs.filter_map(|run| rest.split_off(..run.len())).collect()
+    }
+}
+
+/// Whether this is an adjacently tagged enum, which serde presents as a struct.
+fn is_adjacently_tagged(shape: &Shape) -> bool {
+    match shape {
+        Shape::Struct(fields) if let [tag, content] = &fields[..] => {
+            matches!((&tag.shape, &content.shape), (Shape::Enum(_), Shape::Any))
+        }
+        shape => matches!(shape, Shape::Tagged(_)),
     }
 }
 

@@ -13,9 +13,10 @@ use crate::api::evolution::{self, EventSchema, Upcast};
 use crate::api::presentation::Presenter;
 use crate::api::request::Failure;
 use crate::format::codec::CodecError;
-use crate::format::payload::{self, Encoding};
+use crate::format::payload::{self, Encoding, states};
 use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
-use crate::format::{state_hash, variant};
+use crate::format::variant::{self, skipped};
+use crate::format::{finite, state_hash};
 use crate::replay::compare;
 use crate::replay::fold::{self, LoadError, Replayed};
 
@@ -128,10 +129,15 @@ impl<A: Aggregate> Rules for Native<A> {
     }
 
     fn has_same_entries(&self, one: &DynState, other: &DynState) -> bool {
-        payload::debug_eq::<A::State>(one.get(), other.get())
+        states::is_same::<A::State>(one.get(), other.get())
+    }
+
+    fn has_stable_order(&self, state: &DynState) -> bool {
+        states::has_stable_order::<A::State>(state.get())
     }
 
     fn append_snapshot(&self, out: &mut Vec<u8>, snapshot: &Replayed) -> Result<(), CodecError> {
+        skipped::check_state::<A::State>().map_err(CodecError::encoding)?;
         let snapshot = &snapshot.with_state(snapshot.state.get::<A::State>());
         let write = |encoding: Encoding, out: &mut Vec<u8>| encoding.append(out, snapshot);
         let read = |bytes: &[u8]| Ok(payload::decode::<Replayed<A::State>>(bytes)?.state);
@@ -140,6 +146,7 @@ impl<A: Aggregate> Rules for Native<A> {
     }
 
     fn read_snapshot(&self, content: &[u8]) -> Result<Replayed, CodecError> {
+        skipped::check_state::<A::State>().map_err(CodecError::decoding)?;
         Ok(payload::decode::<Replayed<A::State>>(content)?.map(DynState::new))
     }
 
@@ -165,6 +172,7 @@ impl<A: Aggregate> Rules for Native<A> {
 
     fn encode(&self, events: &mut [DynEvent]) -> Result<EncodedEvents, (usize, CodecError)> {
         let append = |event: &mut DynEvent, out: &mut Vec<u8>| {
+            finite::check(event.get::<A::Event>()).map_err(CodecError::encoding)?;
             *event.get_mut() = self.schema.append(out, event.get())?;
             Ok(())
         };

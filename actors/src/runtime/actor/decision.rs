@@ -9,6 +9,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 
+use super::blocking::Stopwatch;
 use super::keys::{PendingKey, principal_hash};
 use super::lending::TransactionRequest;
 use super::live::{Loan, Plan};
@@ -81,7 +82,9 @@ pub(super) async fn decide(
     let occupancies: Vec<_> = loans.iter().map(|it| Arc::clone(it.occupancy())).collect();
     let _deciding: Vec<_> = occupancies.iter().map(|it| it.decide()).collect();
     let mut decision = Decision::new(term, request, loans);
+    let stopwatch = Stopwatch::start(None, &request.name);
     let mut decided = prepared.decide(&mut decision);
+    drop(stopwatch);
     if decided.is_ok() && decision.loans.iter().any(|it| it.has_unique()) {
         decided = Box::pin(decision.claim()).await;
     }

@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use self::claiming::Held;
 use self::effects::checked_effects;
 pub(super) use self::loan::Loan;
+use super::blocking::Stopwatch;
 use super::erased::Tombstone;
 use super::keys::{Keys, PendingKey, principal_hash};
 use super::lookup::Stored;
@@ -297,6 +298,7 @@ impl Live {
         now_us: i64,
     ) -> Result<Plan, String> {
         let services = shard_term.services();
+        let _stopwatch = Stopwatch::start(Some(self.rules.name()), request.name);
         let is_alone = request.group_time_us.is_none();
         let context = self.context(stream, request.circumstances, now_us);
         let mut decision = match self.rules.decide(&self.folded.state, command, &context) {

@@ -16,7 +16,7 @@ use crate::runtime::shard::ShardHandle;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::shard_term::phase::Access;
 use crate::runtime::transaction::{TransactionAnswer, TransactionEnvelope, TransactionReply};
-use crate::runtime::types::{InvalidTransaction, Prepared};
+use crate::runtime::types::{InvalidTransaction, Prepared, Sender};
 
 impl CommandModel {
     /// Decides a transaction if this node leads its shard in `term` (in any term for `None`). Dropping the
@@ -30,16 +30,22 @@ impl CommandModel {
         let Some(name) = transaction.name().filter(|it| self.needs_module(it)) else {
             let revision = self.revisions().number();
             let (name, body) = (transaction.name(), &transaction.request.body);
-            let answer = match self
-                .current_types()
-                .prepare_transaction(name, body, self.layout())
-            {
-                Ok(prepared) => {
-                    self.run_transaction(term, transaction, prepared, None)
-                        .await
-                }
-                Err(invalid) => self.refuse_transaction(invalid, revision, false),
+            // Only effects, timers and inboxes give a transaction a home.
+            let sender = match transaction.home {
+                Some(_) => Sender::Program,
+                None => Sender::Client,
             };
+            let answer =
+                match self
+                    .current_types()
+                    .prepare_transaction(name, body, self.layout(), sender)
+                {
+                    Ok(prepared) => {
+                        self.run_transaction(term, transaction, prepared, None)
+                            .await
+                    }
+                    Err(invalid) => self.refuse_transaction(invalid, revision, false),
+                };
             return answer.unwrap_or_else(TransactionAnswer::Failed);
         };
         // Boxed to keep the common path's future small.

@@ -20,6 +20,7 @@ use crate::api::transaction::members::{AnyCommand, rejected};
 use crate::api::unique::{Values, values_of};
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
+use crate::format::shape::unread::{self, Unread};
 use crate::format::variant;
 use crate::modules::{Code, Revisions};
 use crate::replay::fold;
@@ -99,9 +100,9 @@ pub(crate) trait Decider: Rules {
         Ok(())
     }
 
-    /// Returns a field of `body` that the command has probably renamed; see [`variant::renamed_field`]. Modules
-    /// return `None`, because their pending commands are checked during deployment.
-    fn renamed_field(&self, _name: &str, _body: &[u8]) -> Option<String> {
+    /// Returns a field of `body` that the command would ignore. Modules return `None`, because their engine and their
+    /// deployments check that.
+    fn unread_field(&self, _name: &str, _body: &[u8], _which: Unread) -> Option<String> {
         None
     }
 
@@ -189,8 +190,8 @@ impl<A: Aggregate> Decider for Native<A> {
         Ok(Box::new(command))
     }
 
-    fn renamed_field(&self, name: &str, body: &[u8]) -> Option<String> {
-        fold::guarded(|| Ok(variant::renamed_field::<A::Command>(name, body))).ok()?
+    fn unread_field(&self, name: &str, body: &[u8], which: Unread) -> Option<String> {
+        unread::in_body::<A::Command>(Some(name), body, which)
     }
 
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError> {

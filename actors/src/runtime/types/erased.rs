@@ -7,7 +7,7 @@ use ractor::ActorCell;
 use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
-use super::{CommandSchemas, SchemaError, TypeDescription, VariantDescription};
+use super::{CommandSchemas, SchemaError, Sender, TypeDescription, VariantDescription};
 use crate::api::effects::guard::{Guard, GuardError, Stop};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::publication::AnyState;
@@ -44,7 +44,7 @@ pub(crate) struct ErasedType {
     pub(crate) rules: Arc<dyn Decider>,
     commands: Vec<String>,
     events: Vec<String>,
-    /// The compiled command schemas. Empty unless `validate_commands` has enabled schema validation.
+    /// The compiled command schemas. Empty until `validate_commands`.
     schemas: OnceLock<CommandSchemas>,
     metrics: Arc<CommandMetrics>,
 }
@@ -81,12 +81,18 @@ impl ErasedType {
         self.rules.parse_command(name, body)
     }
 
-    /// Checks a command against its schema, if schemas are enforced. Commands from effects are exempt, because they are
+    /// Checks a command against its schema. Commands from effects are exempt, because they are
     /// already stored and their sender cannot correct them.
-    fn validate(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
-        match self.schemas.get().filter(|_| !is_effect) {
-            Some(schemas) => schemas.check(name, body).map_err(malformed),
-            None => Ok(()),
+    fn validate(
+        &self,
+        name: &str,
+        body: &[u8],
+        sender: Sender,
+        is_effect: bool,
+    ) -> Result<(), Failure> {
+        match is_effect {
+            true => Ok(()),
+            false => self.check_schema(name, body, sender),
         }
     }
 
@@ -123,7 +129,11 @@ impl ErasedType {
         if request.precondition == Precondition::Never {
             self.rules.check_command(&command, true)?;
         }
-        match self.validate(name, body, is_trusted) {
+        let sender = match key.is_of_inbox() {
+            true => Sender::Program,
+            false => Sender::Client,
+        };
+        match self.validate(name, body, sender, is_trusted) {
             Ok(()) => Ok(Instruction::Decide(command)),
             Err(failure) if key.is_new => Err(failure),
             // Let the actor look up the idempotency key before it fails the request. This may be a retry of a command
@@ -198,7 +208,7 @@ impl ErasedType {
             modules::trim(&mut command);
         }
         self.rules.check_command(&command, is_due)?;
-        self.validate(name, body, is_effect)
+        self.validate(name, body, Sender::Client, is_effect)
     }
 
     /// Parses a command in a client's transaction. Does not check it against its schema.
@@ -211,12 +221,20 @@ impl ErasedType {
         self.schemas.get().is_some_and(|schemas| schemas.has(name))
     }
 
-    /// Checks a client's command against its schema. Always passes if schema validation is off.
-    pub(crate) fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure> {
-        self.validate(name, body, false)
+    /// Checks a command against its schema.
+    pub(crate) fn check_schema(
+        &self,
+        name: &str,
+        body: &[u8],
+        sender: Sender,
+    ) -> Result<(), Failure> {
+        match self.schemas.get() {
+            Some(schemas) => schemas.check(name, body, sender).map_err(malformed),
+            None => Ok(()),
+        }
     }
 
-    /// Enables schema validation of client commands.
+    /// Compiles the commands' schemas.
     pub(crate) fn validate_commands(&self) -> Result<(), SchemaError> {
         let schemas = self.rules.command_schemas()?;
         self.schemas.get_or_init(|| schemas);

@@ -12,7 +12,7 @@ pub use self::list::{ListItem, list_items};
 pub(crate) use self::reordered::is_reordered;
 use super::description::text;
 use super::erased::malformed;
-use super::validation::CommandSchemas;
+use super::validation::{CommandSchemas, Sender};
 use super::{ErasedType, PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, variants};
 use crate::api::layout::Layout;
 use crate::api::names::StreamName;
@@ -21,6 +21,7 @@ use crate::api::transaction::members::{
     Aborted, Ended, InvalidTransaction, Members, Schemas, internal, rejected,
 };
 use crate::api::transaction::{Abort, Participants, Transaction, Tx, check_partition};
+use crate::format::shape::unread::{self, Unread};
 use crate::format::variant::{self, Mismatch, brief};
 use crate::modules::{Revisions, TransactionCode};
 use crate::replay::fold::guarded;
@@ -82,8 +83,8 @@ pub(crate) type Decide = Box<dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Ans
 /// Parses a transaction's body, adds its aggregates to `Participants`, and returns the function that decides it.
 type Parse = fn(&[u8], &mut Participants) -> Result<Decide, Mismatch>;
 
-/// See [`variant::renamed_struct_field`].
-type RenamedField = fn(&[u8]) -> Option<String>;
+/// See [`unread::in_body`].
+type UnreadField = fn(&[u8], Unread) -> Option<String>;
 
 #[derive(Debug, Clone)]
 pub(super) enum Named {
@@ -99,20 +100,19 @@ impl Named {
         }
     }
 
-    /// Finds a field that was renamed after `body` was stored. Returns `None` for modules, whose pending transactions
-    /// are checked at deployment instead.
-    pub(super) fn renamed_field(&self, body: &[u8]) -> Option<String> {
+    /// Returns a field of `body` that the transaction would ignore. Returns `None` for modules, whose engine and
+    /// deployments check that.
+    pub(super) fn unread_field(&self, body: &[u8], which: Unread) -> Option<String> {
         match self {
-            Self::Rust(known) => guarded(|| Ok((known.renamed_field)(body))).ok()?,
+            Self::Rust(known) => (known.unread_field)(body, which),
             Self::Module(_) => None,
         }
     }
 
-    /// Enables schema validation of request bodies. Modules always validate.
+    /// Compiles the schema of the body. A module has compiled its own.
     pub(super) fn validate(&self) -> Result<(), SchemaError> {
         if let Self::Rust(known) = self {
-            let TransactionDescription { name, schema, .. } = &known.description;
-            let compiled = CommandSchemas::of_transaction(name, schema.clone())?;
+            let compiled = (known.compile)()?;
             known.schema.get_or_init(|| compiled);
         }
         Ok(())
@@ -123,22 +123,25 @@ impl Named {
 pub(super) struct Registered {
     description: TransactionDescription,
     parse: Parse,
-    renamed_field: RenamedField,
-    /// The compiled schema of the transaction's body. Empty unless schema validation is enabled.
+    unread_field: UnreadField,
+    compile: fn() -> Result<CommandSchemas, SchemaError>,
+    /// The compiled schema of the transaction's body. Empty until `validate_commands`.
     schema: OnceLock<CommandSchemas>,
 }
 
 impl Registered {
-    fn check_schema(&self, body: &[u8]) -> Result<(), Failure> {
+    fn check_schema(&self, body: &[u8], sender: Sender) -> Result<(), Failure> {
         match self.schema.get() {
-            Some(schema) => schema.check(self.description.name, body).map_err(malformed),
+            Some(schema) => schema
+                .check(self.description.name, body, sender)
+                .map_err(malformed),
             None => Ok(()),
         }
     }
 }
 
 /// The aggregate type of each participant, in the same order as the participants.
-struct ParticipantTypes(Vec<Arc<ErasedType>>);
+pub(crate) struct ParticipantTypes(pub(crate) Vec<Arc<ErasedType>>);
 
 impl Schemas for ParticipantTypes {
     fn has(&self, participant: usize, name: &str) -> bool {
@@ -146,7 +149,7 @@ impl Schemas for ParticipantTypes {
     }
 
     fn check(&self, participant: usize, name: &str, body: &[u8]) -> Result<(), Failure> {
-        self.0[participant].check_schema(name, body)
+        self.0[participant].check_schema(name, body, Sender::Program)
     }
 }
 
@@ -202,31 +205,18 @@ impl TypeRegistry {
         // Detect a rejection enum without variants. Its schema is `{"not": {}}`, which no value fits.
         let is_empty = schemars::schema_for!(T::Rejection).get("not") == Some(&json!({}));
         let rejections = variants::<T::Rejection>().or(is_empty.then(Vec::new));
-        self.add_transaction(
-            describe(T::NAME, schema, rejections)?,
-            parse::<T>,
-            variant::renamed_struct_field::<T>,
-        )
-    }
-
-    fn add_transaction(
-        &mut self,
-        description: TransactionDescription,
-        parse: Parse,
-        renamed_field: RenamedField,
-    ) -> Result<(), TransactionSetupError> {
-        let name = description.name;
-        if self.transactions.contains_key(name) {
-            return Err(TransactionSetupError::Taken(name));
-        }
         let registered = Registered {
-            description,
-            parse,
-            renamed_field,
+            description: describe(T::NAME, schema, rejections)?,
+            parse: parse::<T>,
+            unread_field: |body, which| unread::in_body::<T>(None, body, which),
+            compile: CommandSchemas::of_transaction::<T>,
             schema: OnceLock::new(),
         };
+        if self.transactions.contains_key(T::NAME) {
+            return Err(TransactionSetupError::Taken(T::NAME));
+        }
         self.transactions
-            .insert(name, Named::Rust(Arc::new(registered)));
+            .insert(T::NAME, Named::Rust(Arc::new(registered)));
         Ok(())
     }
 
@@ -287,7 +277,8 @@ impl TypeRegistry {
         owner: Option<&StreamName>,
         layout: &Layout,
     ) -> Result<StreamName, InvalidTransaction> {
-        let prepared = self.prepare_transaction(Some(name), body.as_bytes(), layout)?;
+        let prepared =
+            self.prepare_transaction(Some(name), body.as_bytes(), layout, Sender::Program)?;
         if let Err(aborted) = &prepared.decide
             && let Answer::Failed(violation) = &aborted.answer
         {
@@ -315,6 +306,7 @@ impl TypeRegistry {
         name: Option<&str>,
         body: &[u8],
         layout: &Layout,
+        sender: Sender,
     ) -> Result<Prepared, InvalidTransaction> {
         let Some(name) = name else {
             return self.prepare_list(body, layout);
@@ -324,7 +316,7 @@ impl TypeRegistry {
             Named::Module(code) => return code.prepare(self, body, layout),
         };
         let (streams, decide) = self.parse_transaction(known, body, layout)?;
-        let decide = match known.check_schema(body) {
+        let decide = match known.check_schema(body, sender) {
             Ok(()) => Ok(decide),
             Err(failure) => Err(Aborted::whole(Answer::Failed(failure))),
         };
@@ -351,7 +343,7 @@ impl TypeRegistry {
                 code.prepare_in_batch(self, body, layout, revisions, trims)
                     .await
             }
-            Named::Rust(_) => self.prepare_transaction(Some(name), body, layout),
+            Named::Rust(_) => self.prepare_transaction(Some(name), body, layout, Sender::Client),
         }
     }
 

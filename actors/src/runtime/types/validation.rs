@@ -1,15 +1,21 @@
 //! Validates client commands against their JSON Schemas. No other module uses the `boon` crate.
 
+mod fields;
+
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 use std::net::IpAddr;
 
 use boon::{Compiler, ErrorKind, Format, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use self::fields::Fields;
 use super::{TypeRegistry, variants};
 use crate::api::aggregate::Aggregate;
+use crate::api::transaction::Transaction;
+use crate::format::shape::trace;
 use crate::format::variant::{self, Mismatch, brief};
 
 /// A placeholder URL for the command schema; never fetched.
@@ -32,10 +38,21 @@ pub struct SchemaError {
     pub reason: String,
 }
 
+/// Who has made a body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// It may have only the fields that the schema declares.
+    Client,
+    /// The application's own code, which may also set fields that `#[schemars(skip)]` hides.
+    Program,
+}
+
 /// The compiled schemas of one type's commands.
 pub(crate) struct CommandSchemas {
     schemas: Schemas,
     by_name: BTreeMap<String, SchemaIndex>,
+    /// For a Rust type: its declared fields, and each command's schema.
+    declared: Option<(Fields, BTreeMap<String, Value>)>,
 }
 
 impl fmt::Debug for CommandSchemas {
@@ -45,7 +62,7 @@ impl fmt::Debug for CommandSchemas {
 }
 
 impl TypeRegistry {
-    /// Enables schema validation of client commands for all types and transactions registered so far.
+    /// Compiles the schemas of all types and transactions registered so far, which are enforced from then on.
     ///
     /// # Errors
     /// When a schema is invalid, or refers to another document.
@@ -56,6 +73,17 @@ impl TypeRegistry {
             .values()
             .try_for_each(|known| known.validate())
     }
+
+    /// Whether a command that the program has built is valid, but has a field that clients may not send. It must then be
+    /// sent as an internal one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_hidden_field(&self, aggregate_type: &str, command: &str, body: &[u8]) -> bool {
+        self.erased(aggregate_type).is_some_and(|known| {
+            let is_valid = |sender| known.check_schema(command, body, sender).is_ok();
+            !is_valid(Sender::Client) && is_valid(Sender::Program)
+        })
+    }
 }
 
 impl CommandSchemas {
@@ -63,22 +91,35 @@ impl CommandSchemas {
         // Add each command as a definition inside the enum's schema, because a recursive command refers back to that
         // schema.
         let mut root = schemars::schema_for!(A::Command).to_value();
-        let mut names = Vec::new();
+        let (mut names, mut commands) = (Vec::new(), BTreeMap::new());
         for mut command in variants::<A::Command>().unwrap_or_default() {
             if let Some(schema) = command.schema.as_object_mut() {
                 schema.remove("$defs");
             }
             let definition = format!("command-{}", names.len());
+            commands.insert(command.name.clone(), command.schema.clone());
             names.push((command.name, format!("{URL}#/$defs/{definition}")));
             root["$defs"][definition] = command.schema;
         }
-        Self::compile(A::TYPE, vec![(URL.to_owned(), root)], names)
+        let compiled = Self::compile(A::TYPE, vec![(URL.to_owned(), root.clone())], names)?;
+        Ok(compiled.declaring::<A::Command>(root, commands))
     }
 
-    /// Compiles a transaction's schema as a single command called `name`.
-    pub(super) fn of_transaction(name: &'static str, schema: Value) -> Result<Self, SchemaError> {
-        let names = vec![(name.to_owned(), URL.to_owned())];
-        Self::compile(name, vec![(URL.to_owned(), schema)], names)
+    /// Compiles a transaction's schema as a single command with its name.
+    pub(crate) fn of_transaction<T: Transaction>() -> Result<Self, SchemaError> {
+        let root = schemars::schema_for!(T).to_value();
+        let commands = BTreeMap::from([(T::NAME.to_owned(), root.clone())]);
+        Ok(Self::of_documents(T::NAME, commands.clone())?.declaring::<T>(root, commands))
+    }
+
+    fn declaring<T: DeserializeOwned + 'static>(
+        mut self,
+        document: Value,
+        commands: BTreeMap<String, Value>,
+    ) -> Self {
+        let aliases = trace::cached::<T>().shape.aliases();
+        self.declared = Some((Fields { document, aliases }, commands));
+        self
     }
 
     /// Compiles a standalone schema document for each name.
@@ -119,18 +160,28 @@ impl CommandSchemas {
             let index = compiled.map_err(|reason| error(format!("{reason:#}")))?;
             by_name.insert(name, index);
         }
-        Ok(Self { schemas, by_name })
+        Ok(Self {
+            schemas,
+            by_name,
+            declared: None,
+        })
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
     }
 
-    /// Validates a command's body, if it has a schema.
-    pub(crate) fn check(&self, name: &str, body: &[u8]) -> Result<(), Mismatch> {
-        match self.has(name) {
-            true => self.check_value(name, &variant::parse_object(body)?),
-            false => Ok(()),
+    /// Validates the body of a Rust command, if it has a schema.
+    pub(crate) fn check(&self, name: &str, body: &[u8], sender: Sender) -> Result<(), Mismatch> {
+        let declared = self.declared.as_ref();
+        let Some((fields, schema)) = declared.and_then(|(it, all)| Some((it, all.get(name)?)))
+        else {
+            return Ok(());
+        };
+        let mut body = variant::parse_object(body)?;
+        match fields.conform(schema, &mut body) {
+            Some(path) if sender == Sender::Client => Err(unknown_field(&path)),
+            _ => self.check_value(name, &body),
         }
     }
 
@@ -147,6 +198,15 @@ impl CommandSchemas {
             pointer: brief(cause.instance_location.to_string()),
             detail: brief(format!("the schema is violated: {}", cause.kind)),
         })
+    }
+}
+
+fn unknown_field(path: &[String]) -> Mismatch {
+    let step = |name: &String| format!("/{}", name.replace('~', "~0").replace('/', "~1"));
+    let field = path.last().map_or("", String::as_str);
+    Mismatch {
+        pointer: brief(path.iter().map(step).collect()),
+        detail: brief(format!("unknown field `{field}`")),
     }
 }
 

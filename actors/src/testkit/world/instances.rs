@@ -14,7 +14,8 @@ use crate::api::effects::{self, Reactor};
 use crate::api::unique::VALUE_TAKEN;
 use crate::format::effects::{Action, JsonCommand};
 use crate::format::variant;
-use crate::testkit::{Given, given};
+use crate::runtime::types::TypeRegistry;
+use crate::testkit::{Given, given, registered};
 
 /// The aggregates of one type.
 pub(super) struct Instances<A: Aggregate> {
@@ -57,6 +58,7 @@ impl<A: Aggregate> Instances<A> {
         let mut copy = given::<A>([]).id(id).at(now);
         if let Some(original) = self.by_id.get(id) {
             copy.state = original.given.state.clone();
+            copy.replicas.clone_from(&original.given.replicas);
             copy.sequence_number = original.given.sequence_number;
         }
         copy
@@ -92,6 +94,9 @@ pub(super) trait AnyInstances: Any {
 
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
 
+    /// A registry that has this type.
+    fn registry(&self) -> &'static TypeRegistry;
+
     fn state_json(&self, id: &str) -> Option<Box<RawValue>>;
 
     fn holder(&self, value: &NamedValue) -> Option<&str>;
@@ -112,6 +117,10 @@ impl<A: Aggregate> AnyInstances for Instances<A> {
 
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
         A::guard(guard)
+    }
+
+    fn registry(&self) -> &'static TypeRegistry {
+        registered::<A>()
     }
 
     fn state_json(&self, id: &str) -> Option<Box<RawValue>> {

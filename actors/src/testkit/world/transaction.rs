@@ -11,6 +11,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::effects::Reactor;
 use crate::api::layout::Layout;
 use crate::api::names::StreamName;
+use crate::api::per_type;
 use crate::api::request::Answer;
 use crate::api::transaction::members::{Aborted, AnyCommand, Ended, Members, rejected};
 use crate::api::transaction::{Participants, Transaction, Tx, check_partition};
@@ -18,6 +19,7 @@ use crate::api::unique::{VALUE_TAKEN, Values};
 use crate::format::effects::Action;
 use crate::format::erasure::ERASED_CODE;
 use crate::format::variant;
+use crate::runtime::types::{CommandSchemas, ParticipantTypes, Sender};
 use crate::testkit::Given;
 
 /// Runs the transaction of an effect. Returns the rejection's code, if it is rejected.
@@ -63,8 +65,8 @@ impl World {
     ///
     /// # Panics
     /// As [`send`](Self::send) does, and when a node would refuse the transaction for another reason than a
-    /// rejection: its participants share no partition, it uses an aggregate that it did not name, or it
-    /// exceeds [`MAX_ITEMS`](crate::transaction::MAX_ITEMS).
+    /// rejection: its participants share no partition, it uses an aggregate that it did not name, one of its
+    /// commands violates its schema, or it exceeds [`MAX_ITEMS`](crate::transaction::MAX_ITEMS).
     #[track_caller]
     pub fn transact<T: Transaction>(
         &mut self,
@@ -112,7 +114,11 @@ impl World {
         cause: Option<&Pending>,
     ) -> Result<(), TransactionError<T::Rejection>> {
         let mut copies = self.copy(streams, cause.and_then(Pending::occurred_at));
+        let types = streams.iter().map(StreamName::aggregate_type);
+        let types = types.filter_map(|name| self.types.get(name)?.registry().erased(name));
+        let schemas = ParticipantTypes(types.cloned().collect());
         let mut tx = Tx::new(streams, &mut copies);
+        tx.enforce(&schemas);
         let returned = transaction.decide(&mut tx);
         match tx.finish(returned) {
             Ok(()) => match self.find_taken(streams, &copies) {
@@ -188,9 +194,14 @@ impl World {
 }
 
 fn deliver<T: Transaction>(world: &mut World, cause: &Pending) -> Option<String> {
-    let transaction = match variant::parse_object::<T>(cause.delivery.command.body.as_bytes()) {
+    let schema = per_type::cached::<T, _>(|| {
+        CommandSchemas::of_transaction::<T>().unwrap_or_else(|error| panic!("{error}"))
+    });
+    let body = cause.delivery.command.body.as_bytes();
+    let checked = schema.check(T::NAME, body, Sender::Program);
+    let transaction = match checked.and_then(|()| variant::parse_object::<T>(body)) {
         Ok(transaction) => transaction,
-        Err(mismatch) => panic!("`{}` does not parse: {}", T::NAME, mismatch.detail),
+        Err(mismatch) => panic!("`{}` is invalid: {}", T::NAME, mismatch.detail),
     };
     let owner = cause.delivery.timer.is_some().then_some(&cause.source);
     let streams = world.participants(&transaction, owner);

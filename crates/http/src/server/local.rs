@@ -118,7 +118,9 @@ impl LocalApi {
         mode::require_serving(app)?;
         self.require_type(&stream).await?;
         self.check_size("command", &request.body)?;
-        request.is_internal = !command::is_public(app, &stream, &request.command);
+        let (types, kind) = (app.router.compiled_types(), stream.aggregate_type());
+        request.is_internal = !command::is_public(app, &stream, &request.command)
+            || types.has_hidden_field(kind, &request.command, &request.body);
         request.traceparent = current_traceparent();
         let (limit, within) = (app.limits.request_timeout(), app.limits.answer_within());
         let wait_until = wait_for.map(|wait| Instant::now() + wait.min(within));

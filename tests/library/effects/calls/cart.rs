@@ -73,11 +73,15 @@ impl Aggregate for Cart {
             Step::Pay { cents } => {
                 effects
                     .call(Charge { cents: *cents })
+                    .public_replies()
                     .done_with(Step::Paid { receipt }, "receipt")
                     .rejected_with(Step::Declined { why }, "why");
             }
             Step::Greet {} => {
-                effects.call(Mail {}).done(Step::Greeted {});
+                effects
+                    .call(Mail {})
+                    .public_replies()
+                    .done(Step::Greeted {});
                 effects.send::<Self>("neighbour", Step::Greeted {});
             }
             Step::Mistake {} => {

@@ -11,7 +11,7 @@ use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::{Aborted, AnyCommand, InvalidTransaction, malformed};
 use crate::api::transaction::{Abort, MAX_ITEMS, Participants, Refused, Tx, stream_name};
 use crate::format::variant::{self, brief};
-use crate::runtime::types::{ErasedType, TypeRegistry, erased, unknown_type};
+use crate::runtime::types::{ErasedType, Sender, TypeRegistry, erased, unknown_type};
 
 /// One item of a client's transaction: a command, a condition (`if_match`), or both.
 #[derive(Debug)]
@@ -135,7 +135,7 @@ impl TypeRegistry {
                 let parsed = known.parse_command(&name, &item.body);
                 let parsed = parsed.map_err(|failure| of_item(index, "/body", failure))?;
                 if violation.is_none()
-                    && let Err(failure) = known.check_schema(&name, &item.body)
+                    && let Err(failure) = known.check_schema(&name, &item.body, Sender::Client)
                 {
                     violation = Some(Box::new(Aborted {
                         item: Some((index, item.stream.clone())),

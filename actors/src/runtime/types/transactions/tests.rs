@@ -169,7 +169,7 @@ fn failed(failure: &Failure) -> String {
 
 /// The steps that succeeded, or why nothing is stored.
 fn run(name: Option<&str>, body: &[u8]) -> String {
-    let prepared = match types().prepare_transaction(name, body, &Layout::new(8)) {
+    let prepared = match types().prepare_transaction(name, body, &Layout::new(8), Sender::Client) {
         Ok(prepared) => prepared,
         Err(InvalidTransaction::Unknown(_)) => return "unknown".to_owned(),
         Err(InvalidTransaction::CrossPartition(_)) => return "cross-partition".to_owned(),
@@ -324,7 +324,7 @@ fn a_sent_command_must_fit_its_schema_only_where_commands_are_validated() {
     types.register_transaction::<Script>().unwrap();
     let body = br#"{"ids":["p!a"],"then":"exceed"}"#;
     let prepared = types
-        .prepare_transaction(Some("Script"), body, &Layout::new(8))
+        .prepare_transaction(Some("Script"), body, &Layout::new(8), Sender::Client)
         .unwrap();
     let mut counters = Counters(vec![(0, 0)], Vec::new());
     prepared.decide(&mut counters).unwrap();

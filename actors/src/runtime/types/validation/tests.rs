@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::*;
 use crate::api::request::FailureKind;
+use crate::format::shape::unread::Unread;
 use crate::prelude::*;
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -185,12 +186,132 @@ fn every_form_of_command_and_of_body_is_checked() {
     assert!(check("Describe", &long).unwrap_err().detail.len() < 1_000);
 }
 
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Renamed {
+    #[serde(alias = "count")]
+    #[schemars(range(max = 9))]
+    quantity: u32,
+    unit: Option<Unit>,
+    #[serde(default)]
+    #[schemars(skip)]
+    is_free: bool,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+enum Unit {
+    #[serde(alias = "kg")]
+    Kilogram,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(tag = "kind")]
+enum Wrapping {
+    Line(Line),
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(untagged)]
+enum Loose {
+    Line(Line),
+    Any(Value),
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+enum Forms {
+    Empty {},
+    Any(Value),
+    Renamed(Renamed),
+    Nested {
+        payment: Option<Payment>,
+        wrapping: Option<Wrapping>,
+        loose: Option<Loose>,
+        pair: Option<(u8, Line)>,
+        by_number: Option<BTreeMap<u8, Line>>,
+        any: Option<Value>,
+        then: Option<Box<Forms>>,
+    },
+    Flat {
+        #[serde(flatten)]
+        line: Line,
+        #[serde(flatten)]
+        payment: Option<Payment>,
+    },
+    Open {
+        #[serde(flatten)]
+        rest: BTreeMap<String, Line>,
+    },
+}
+
 #[test]
-fn nothing_is_enforced_unless_asked_for() {
-    let mut types = TypeRegistry::default();
-    types.register::<Cart<Command>>().unwrap();
-    let body = br#"{"quantity": 5000}"#;
-    types.check_command("cart", "Fill", body, false).unwrap();
+fn a_field_is_refused_exactly_where_the_schema_does_not_declare_it() {
+    let types = validating::<Cart<Forms>>().unwrap();
+    let (line, odd) = (json!({"quantity": 1}), json!({"quantity": 1, "x": 1}));
+    for (name, body, pointer) in [
+        ("Empty", json!({}), ""),
+        ("Empty", json!({"a/b": null}), "/a~1b"),
+        ("Any", odd.clone(), ""),
+        ("Renamed", json!({"count": 9, "unit": "kg"}), ""),
+        ("Renamed", json!({"count": 10}), "/quantity"),
+        ("Renamed", json!({"count": 1, "is_free": true}), "/is_free"),
+        (
+            "Nested",
+            json!({"payment": {"by": "Card", "digits": "1234"}}),
+            "",
+        ),
+        (
+            "Nested",
+            json!({"payment": {"by": "Cash", "digits": "1234"}}),
+            "/payment/digits",
+        ),
+        (
+            "Nested",
+            json!({"wrapping": {"kind": "Line", "quantity": 1}}),
+            "",
+        ),
+        (
+            "Nested",
+            json!({"wrapping": {"kind": "Line", "quantity": 1, "x": 1}}),
+            "/wrapping/x",
+        ),
+        (
+            "Nested",
+            json!({"loose": {"x": 1}, "any": odd, "by_number": {"1": line}}),
+            "",
+        ),
+        ("Nested", json!({"pair": [1, odd]}), "/pair/1/x"),
+        ("Nested", json!({"by_number": {"1": odd}}), "/by_number/1/x"),
+        ("Nested", json!({"then": {"Flat": odd}}), "/then/Flat/x"),
+        (
+            "Flat",
+            json!({"quantity": 1, "by": "Card", "digits": "1234"}),
+            "",
+        ),
+        ("Flat", odd.clone(), "/x"),
+        ("Open", json!({"a": line}), ""),
+        ("Open", json!({"a": odd}), "/a/x"),
+    ] {
+        let checked = types.check_command("cart", name, body.to_string().as_bytes(), false);
+        let refused = checked.err().map(|failure| failure.pointer.unwrap());
+        let expected = Some(pointer).filter(|it| !it.is_empty());
+        assert_eq!(refused.as_deref(), expected, "{name} {body}");
+    }
+    let is_internal = |body: &str| types.has_hidden_field("cart", "Renamed", body.as_bytes());
+    assert!(is_internal(r#"{"quantity": 9, "is_free": true}"#));
+    assert!(!is_internal(r#"{"quantity": 10, "is_free": true}"#));
+}
+
+#[test]
+fn a_field_that_serde_would_ignore_is_found_at_any_depth() {
+    let types = validating::<Cart<Forms>>().unwrap();
+    let unread = |line: Value| {
+        let body = json!({"then": {"Nested": {"pair": [1, line]}}}).to_string();
+        let find = |which| types.unread_field("cart", "Nested", body.as_bytes(), which);
+        [Unread::Any, Unread::Renamed].map(|which| find(which).is_some_and(|it| it == "count"))
+    };
+    assert_eq!(unread(json!({"quantity": 1})), [false, false]);
+    assert_eq!(unread(json!({"quantity": 1, "count": 1})), [true, false]);
+    assert_eq!(unread(json!({"count": 1})), [true, true]);
 }
 
 #[test]
@@ -211,7 +332,7 @@ fn a_price_is_a_multiple_of_a_cent() {
         "$defs": {"cents": {"type": "number", "multipleOf": 0.01}},
         "items": {"oneOf": [cents, {"type": "null"}]},
     });
-    let schemas = CommandSchemas::of_transaction("Price", schema).unwrap();
+    let schemas = CommandSchemas::of_documents("shop", [("Price".to_owned(), schema)]).unwrap();
     let prices: Value = (-2000..2000).map(|it| f64::from(it) / 100.0).collect();
     assert!(schemas.check_value("Price", &prices).is_ok());
     let refused = schemas.check_value("Price", &json!([19.99, 19.991]));

@@ -173,6 +173,11 @@ pub(super) const UNIQUE_UNFINISHED: Kind = Kind(
     "Wait if the number of checked aggregates is still growing. Otherwise, check that every shard has a leader, and \
      that all members run the same binary.",
 );
+pub(super) const STATES_DIFFER: Kind = Kind(
+    "states-differ",
+    "`phalanx verify` shows the aggregates. Correct `evolve` unless its change is intended, and raise \
+     `STATE_SCHEMA_VERSION`.",
+);
 pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "store-not-kept",
     "Start one of the members listed in the view store's `nodes` setting, so that it can host the store. \

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use http::StatusCode;
+use phalanx_actors::replay::determinism::StateDifferences;
 use phalanx_auth::{Catalog, policy};
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{AuthSettings, IssuerSettings, Settings};
@@ -40,6 +41,7 @@ pub struct Doctor {
     pub(super) leftovers: LeftoverSearch,
     pub(super) journal: Journal,
     pub(super) clock: Arc<ClusterClock>,
+    differences: StateDifferences,
 }
 
 impl Doctor {
@@ -51,6 +53,7 @@ impl Doctor {
         catalog: impl Fn() -> Catalog + Send + Sync + 'static,
         journal: Journal,
         clock: Arc<ClusterClock>,
+        differences: StateDifferences,
     ) -> Self {
         Self {
             settings: Box::new(settings.clone()),
@@ -59,6 +62,7 @@ impl Doctor {
             leftovers: LeftoverSearch::default(),
             journal,
             clock,
+            differences,
         }
     }
 
@@ -128,6 +132,9 @@ async fn examine(app: &App) -> Option<MemberReport> {
              repeated, which is slow"
         );
         findings.push(finding::MODULE_IMPURE.found(detail).about(&name));
+    }
+    for difference in doctor.differences.list() {
+        findings.push(finding::STATES_DIFFER.found(difference));
     }
     findings.extend(of_backup(app).await);
     findings.extend(of_views(app).await);
