@@ -7,8 +7,23 @@ use std::path::PathBuf;
 use phalanx::prelude::*;
 
 #[expect(unreachable_pub, reason = "it is the root of a library")]
+#[expect(
+    unexpected_cfgs,
+    reason = "its feature `server` is that of the project"
+)]
 #[path = "../../examples/guest-list/src/lib.rs"]
-mod guest_list;
+mod library;
+
+/// The project's library with its feature `server`.
+mod guest_list {
+    pub(super) use self::app::app;
+    pub(super) use super::library::*;
+
+    #[expect(unreachable_pub, reason = "it is part of a library")]
+    mod app {
+        include!("../../examples/guest-list/src/app.rs");
+    }
+}
 
 #[expect(dead_code, reason = "its `main` runs a node until it is told to stop")]
 mod server {

@@ -2,16 +2,8 @@
 
 use std::process::ExitCode;
 
-use phalanx::prelude::*;
-
-use guest_list::{GuestList, Guests, Lists};
+use guest_list::app;
 
 fn main() -> ExitCode {
-    phalanx::cli::run(std::env::args_os(), || {
-        Node::builder()
-            .aggregate::<GuestList>()
-            .projection::<Lists>()
-            .projection::<Guests>()
-            .validate_commands()
-    })
+    phalanx::cli::run(std::env::args_os(), app)
 }

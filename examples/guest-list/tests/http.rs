@@ -2,16 +2,11 @@
 
 use phalanx::prelude::*;
 
-use guest_list::{GuestList, Guests};
+use guest_list::app;
 
 #[test]
 fn a_list_takes_guests_until_it_is_full() {
-    let node = TestNode::start(
-        Node::builder()
-            .aggregate::<GuestList>()
-            .projection::<Guests>()
-            .validate_commands(),
-    );
+    let node = TestNode::start(app());
     let send = |command, body| node.command("guest_list", "friday", command, body).send();
 
     assert_eq!(send("OpenList", r#"{"places": 5000}"#).status, 400);

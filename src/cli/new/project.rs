@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// The script that installs a prebuilt RocksDB. Phalanx's own build uses the same one.
 pub(super) const SETUP_SCRIPT: &str = "setup-rocksdb";
 
-const TEMPLATE: [(&str, &str); 17] = [
+const TEMPLATE: [(&str, &str); 18] = [
     (
         ".cargo/config.toml",
         include_str!("template/cargo-config.toml.in"),
@@ -24,6 +24,7 @@ const TEMPLATE: [(&str, &str); 17] = [
     ("node.toml", include_str!("template/node.toml.in")),
     ("policy.toml", include_str!("template/policy.toml.in")),
     (SETUP_SCRIPT, include_str!("../../../config/setup-rocksdb")),
+    ("src/app.rs", include_str!("template/src/app.rs.in")),
     ("src/lib.rs", include_str!("template/src/lib.rs.in")),
     ("src/main.rs", include_str!("template/src/main.rs.in")),
     (

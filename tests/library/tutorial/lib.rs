@@ -1,7 +1,13 @@
 //! The domain: a guest list, and two views of all lists.
 
+#[cfg(feature = "server")]
+mod app;
+
 // Besides the traits, this imports `jiff` and `schemars`; `#[derive(JsonSchema)]` needs the latter.
 use phalanx_actors::prelude::*;
+
+#[cfg(feature = "server")]
+pub use self::app::app;
 
 /// The guest list of one evening.
 #[derive(Debug)]
@@ -22,11 +28,10 @@ pub struct GuestListState {
 
 /// Commands have imperative names and named fields.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub enum GuestListCommand {
     /// Opens the list with the given number of places.
     OpenList {
-        // `validate_commands()` in `main.rs` enforces this: a violation is a 400.
+        // The node enforces this: a violation is a 400, as is an unknown field.
         #[schemars(range(min = 1, max = 1000))]
         places: u32,
     },
