@@ -107,7 +107,9 @@ fn splits_and_drops_are_shown_alike_wherever_events_are_shown() {
     for round in 0..2 {
         let node = Running::new(&data_dir);
         assert_eq!(node.state("a")["total"], 147 + 8 * round);
-        let last = node.done("a", "Pay", &json!({"amount": 9, "fee": 1, "round": round}));
+        let pay = Request::command("books", "a", "Pay", r#"{"amount": 9, "fee": 1}"#);
+        let last = node.send(&pay.key(&format!("round-{round}")));
+        assert_eq!(last.status, 200, "{}", last.text());
         let after = last.header("Phalanx-Position").unwrap();
         let row = node.read(&format!("/v1/views/ledger/a?after={after}&wait=9s"));
         assert_eq!(row["total"], 147 + 8 * (round + 1), "{row}");
