@@ -45,6 +45,9 @@ fn prepare(site: &Fixture, statements: &str) {
         site.add(&format!("tally/{id}"), 1);
     }
     wait_for_views(site);
+    // Checking its body needs an engine, so it is scheduled now, to be due during the outage.
+    let later = "/v1/aggregates/tally/later/commands/Add?delay=2s";
+    site.ok(&post(later, json!({"amount": 7})).key("later"));
 }
 
 fn wait_for_views(site: &Fixture) {
@@ -73,7 +76,7 @@ fn requests() -> Vec<Request> {
     reads.into_iter().map(get).chain(writes).collect()
 }
 
-/// Sends `requests()`, and starts rebuilds, subscriptions and a schedule. Returns a stream of all events.
+/// Sends `requests()`, and starts rebuilds and subscriptions. Returns a stream of all events.
 fn work_in_outage(site: &Fixture, is_expected: fn(u16) -> bool) -> Stream {
     let answers = requests().into_iter().map(|it| site.send_once(&it));
     let wrong = answers.filter(|it| !is_expected(it.status));
@@ -87,11 +90,6 @@ fn work_in_outage(site: &Fixture, is_expected: fn(u16) -> bool) -> Stream {
     }
     site.ok(&subscribe("feed", "tally_feed"));
     site.ok(&subscribe("erasures", "tally_erasures"));
-    site.ok(&post(
-        "/v1/aggregates/tally/later/commands/Add?delay=1s",
-        json!({"amount": 7}),
-    )
-    .key("later"));
     let stream = Stream::open(site.node.address, "/v1/events?after=start", None);
     wait::let_pass(OUTAGE);
     stream

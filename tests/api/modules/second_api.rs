@@ -74,6 +74,7 @@ fn an_evolve_that_was_answered_from_a_cache_of_zones_still_replays() {
 #[test]
 fn json_columns_keep_the_order_of_their_keys_after_moving_up() {
     let views = "const add = (it, {person}) => ({people: {...it?.people, [person]: 1}});
+        m.aggregates.bill.initial = {people: {}};
         m.aggregates.bill.events.Charged.evolve = add;
         const table = {key: 'id', columns: {id: 'text', people: 'json'}};
         m.views = {
