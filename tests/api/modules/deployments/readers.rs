@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::cases::Fixture;
 use crate::modules::access::{by, policy};
 use crate::modules::{
-    Modules as _, activate, command, patched, put, reasons, serving, text, two_shards,
+    Modules as _, activate_with_loss, command, patched, put, reasons, serving, text, two_shards,
 };
 
 const SALARY: i64 = 73_519;
@@ -183,10 +183,10 @@ fn a_present_that_fails_on_a_stored_state_is_refused_unless_the_loss_is_accepted
 
     let accepted = firm.deploy("accept_loss=true", throws);
     assert_only(&warnings(&accepted.json()), "`present` fails");
-    // A failure that the active version shares blocks nothing, and neither does a rollback.
+    // A failure that the active version shares blocks nothing.
     assert_eq!(firm.warnings(&format!("{throws} // edited")), [""; 0]);
     assert_eq!(firm.deploy("", "e.present = () => null;").status, 201);
-    let rolled_back = firm.site.ok(&by("root", activate("staff", 2)));
+    let rolled_back = firm.site.ok(&by("root", activate_with_loss("staff", 2)));
     assert_only(&warnings(&rolled_back), "`present` fails");
 }
 
