@@ -12,6 +12,7 @@ mod effects;
 mod fences;
 mod formers;
 mod inboxes;
+mod made;
 pub mod manifest;
 mod module;
 mod names;
@@ -25,12 +26,14 @@ mod state;
 mod transactions;
 mod trial_presenter;
 
+pub(crate) use self::commands::trim;
 #[doc(hidden)]
 pub use self::converter::Converter;
 pub(crate) use self::effects::check_targets;
 pub use self::fences::{EventFilter, Fences};
 pub use self::formers::Formers;
 pub(crate) use self::inboxes::InboxCode;
+pub(crate) use self::module::Code;
 pub use self::module::{Activation, InvalidModule, Module};
 pub use self::replay::Replay;
 pub use self::request::{Script, ScriptCall, ScriptError};

@@ -78,7 +78,6 @@ pub struct NodeBuilder {
     publications: PublicationRegistry,
     refused_publication: Option<PublicationError>,
     refused_inbox: Option<InboxError>,
-    validates_commands: bool,
     /// The samples are registered only once it is known whether they run.
     samples: Samples,
     pub(crate) engines: EngineOptions,
@@ -99,6 +98,14 @@ impl NodeBuilder {
         if let Err(error) = self.types.register::<A>() {
             self.refused.get_or_insert(error);
         }
+        self
+    }
+
+    /// Declares that the program leaves out the aggregate type of this name on purpose. Without this, a node that has
+    /// events of the type does not start. The events stay in the log, but are no longer served.
+    #[must_use]
+    pub fn retired(mut self, aggregate_type: &'static str) -> Self {
+        self.types.retire(aggregate_type);
         self
     }
 
@@ -150,14 +157,13 @@ impl NodeBuilder {
         }
     }
 
-    /// Validates client commands against the constraints in their JSON Schema, such as
-    /// `#[schemars(range(max = 99))]`. An invalid command gets status 400 with a JSON pointer to the invalid field.
-    ///
-    /// Applies to all types and transactions, whether added before or after this call. Commands that effects send
-    /// are not validated, and a retry of a stored command still gets its stored reply.
+    /// Does nothing: a node always validates commands.
+    #[deprecated(
+        since = "0.7.0",
+        note = "commands are always validated; remove this call"
+    )]
     #[must_use]
-    pub fn validate_commands(mut self) -> Self {
-        self.validates_commands = true;
+    pub fn validate_commands(self) -> Self {
         self
     }
 
@@ -258,8 +264,12 @@ impl NodeBuilder {
 
     /// Adds the samples, if the program has them and they `are_allowed`.
     pub(crate) fn with_samples(mut self, are_allowed: bool) -> Self {
-        if self.samples == Samples::Absent || !are_allowed {
+        if self.samples == Samples::Absent {
             return self;
+        }
+        if !are_allowed {
+            // Turning the samples off is not forgetting them.
+            return SAMPLE_TYPES.into_iter().fold(self, Self::retired);
         }
         if self.publications.get(Erasures::NAME).is_none() {
             self = self.publication::<Erasures>();
@@ -337,9 +347,7 @@ impl NodeBuilder {
         if let Some(exposure) = Exposure::find(settings).next() {
             return Err(exposure.into());
         }
-        if self.validates_commands {
-            self.types.validate_commands()?;
-        }
+        self.types.validate_commands()?;
         // The stock node, and one with `modules.samples = false`, can get all their types from modules.
         let may_be_empty =
             self.samples == Samples::Optional || settings.modules.samples == Some(false);

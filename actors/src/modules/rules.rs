@@ -110,6 +110,7 @@ impl Scripted {
         name: &str,
         data: &RawValue,
         has_clock: bool,
+        trims: bool,
     ) -> Result<Checked, ScriptError> {
         Request::Check {
             r#type: self.0.name,
@@ -117,6 +118,7 @@ impl Scripted {
             name,
             data,
             now: has_clock.then(|| Timestamp::now().as_millisecond()),
+            trims,
         }
         .send(&*self.0.code.script)
     }
@@ -295,6 +297,10 @@ impl Rules for Scripted {
         Some(self.0.code.revision)
     }
 
+    fn runtime(&self) -> Option<u8> {
+        Some(self.0.code.manifest.runtime)
+    }
+
     fn recorded_hash(&self, record: &Record) -> Option<StateHash> {
         revision_of(record).filter(|it| *it >= self.0.code.refolded)?;
         RecordView::open(&record.bytes).ok()?.state_hash()
@@ -403,7 +409,7 @@ impl Rules for Scripted {
         let value = read_object(data.get().as_bytes()).map_err(malformed)?;
         self.0.events.check(name, &value).map_err(malformed)?;
         // Call the engine even without a Standard Schema, so that the data is serialized the way JavaScript does it.
-        let Checked { invalid, data } = self.check("events", name, data, true)?;
+        let Checked { invalid, data } = self.check("events", name, data, true, true)?;
         match (invalid, data) {
             (None, Some(data)) => Ok(DynEvent::new(Event {
                 name: self.static_name(name),

@@ -42,7 +42,7 @@ use super::listener::bind;
 use crate::client::Client;
 use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
-use crate::node::care::{ballast, clock_file, expired_keys, lease, reclaim};
+use crate::node::care::{ballast, clock_file, expired_keys, lease, reclaim, states};
 use crate::node::core::{Core, CoreDeps};
 use crate::node::members::other_clusters::NonMemberProbe;
 use crate::node::members::{Members, founding};
@@ -449,6 +449,10 @@ impl<'a> Launch<'a> {
         let (settings, journal) = (self.settings, self.journal.clone());
         self.spawn("metrics", metrics::upkeep(prometheus));
         self.spawn("scrub", Scrubber::new(settings, journal.clone()).run());
+        self.spawn(
+            "state-sample",
+            states::run(journal.clone(), self.core.model.clone()),
+        );
         let retention = settings.journal.key_lifetime();
         self.spawn(
             "expired-keys",
@@ -470,7 +474,15 @@ impl<'a> Launch<'a> {
         catalog: impl Fn() -> Catalog + Send + Sync + 'static,
     ) -> Doctor {
         let (journal, clock) = (self.journal.clone(), Arc::clone(&self.clock));
-        Doctor::new(self.settings, warnings, catalog, journal, clock)
+        let differences = self.core.model.state_differences().clone();
+        Doctor::new(
+            self.settings,
+            warnings,
+            catalog,
+            journal,
+            clock,
+            differences,
+        )
     }
 
     fn http_app(

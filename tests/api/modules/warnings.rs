@@ -23,12 +23,7 @@ fn a_change_that_no_check_can_judge_gets_a_warning() {
     // The active version, the candidate, the aggregate count, and the expected warning (empty for none).
     let table = [
         (field("note", "integer"), field("remark", "integer"), 1, ""),
-        (
-            kinds("'a', 'b'"),
-            kinds("'a', 'c'"),
-            1,
-            "the value `b` of `/kind`",
-        ),
+        (kinds("'a', 'b'"), kinds("'a', 'c'"), 1, ""),
         (
             kinds("'a'"),
             kinds("'a', 'c'") + &field("note", "integer"),
@@ -76,7 +71,7 @@ fn a_changed_or_removed_command_names_the_modules_that_send_it() {
     let sender = |name: &str| {
         let effect = "{send: 'tally', id: 'a', command: 'Add', body: {amount: 1}}";
         let events = format!("{{Sent: {{evolve: it => it, effects: () => [{effect}]}}}}");
-        format!("export default {{api: 1, aggregates: {{{name}: {{events: {events}}}}}}};")
+        format!("export default {{api: 3, aggregates: {{{name}: {{events: {events}}}}}}};")
     };
     for name in ["shop", "kiosk"] {
         site.deploy(name, &sender(name));

@@ -12,13 +12,13 @@ pub const USERS: &str = "
 const normalize = (email) => email;
 const stores = (type) => ({schema: {type: 'object'}, decide: (state, data) => [{type, data}]});
 const set = (id, body) => ({send: 'user', id, command: 'Set', body});
-export default {api: 2,
+export default {api: 3,
     aggregates: {user: {
         initial: {email: null, handles: []},
         unique: {email: (state) => state.email && normalize(state.email), handle: (state) => state.handles},
         justifications: {operator: 1000000},
         commands: {
-            Set: stores('Changed'),
+            Set: {...stores('Changed'), internal: false},
             Tell: stores('Told'),
             Draw: {decide: (state, body, context) => [{type: 'Changed', data: {email: context.uuid()}}]},
         },

@@ -7,7 +7,7 @@ use ractor::ActorCell;
 use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
-use super::{CommandSchemas, SchemaError, TypeDescription, VariantDescription};
+use super::{CommandSchemas, SchemaError, Sender, TypeDescription, VariantDescription};
 use crate::api::effects::guard::{Guard, GuardError, Stop};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::publication::AnyState;
@@ -20,6 +20,7 @@ use crate::format::erasure::ERASE_COMMAND;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
 use crate::format::variant::Mismatch;
+use crate::modules;
 use crate::replay::compare;
 use crate::replay::fold::{self, Bound, LoadError, Replayed};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
@@ -43,7 +44,7 @@ pub(crate) struct ErasedType {
     pub(crate) rules: Arc<dyn Decider>,
     commands: Vec<String>,
     events: Vec<String>,
-    /// The compiled command schemas. Empty unless `validate_commands` has enabled schema validation.
+    /// The compiled command schemas. Empty until `validate_commands`.
     schemas: OnceLock<CommandSchemas>,
     metrics: Arc<CommandMetrics>,
 }
@@ -80,12 +81,18 @@ impl ErasedType {
         self.rules.parse_command(name, body)
     }
 
-    /// Checks a command against its schema, if schemas are enforced. Commands from effects are exempt, because they are
+    /// Checks a command against its schema. Commands from effects are exempt, because they are
     /// already stored and their sender cannot correct them.
-    fn validate(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
-        match self.schemas.get().filter(|_| !is_effect) {
-            Some(schemas) => schemas.check(name, body).map_err(malformed),
-            None => Ok(()),
+    fn validate(
+        &self,
+        name: &str,
+        body: &[u8],
+        sender: Sender,
+        is_effect: bool,
+    ) -> Result<(), Failure> {
+        match is_effect {
+            true => Ok(()),
+            false => self.check_schema(name, body, sender),
         }
     }
 
@@ -105,7 +112,10 @@ impl ErasedType {
         if is_trusted && name == ERASE_COMMAND {
             return Ok(Instruction::Erase);
         }
-        let command = self.parse(name, body, is_trusted)?;
+        let mut command = self.parse(name, body, is_trusted)?;
+        if key.is_of_effect() || key.is_of_inbox() {
+            modules::trim(&mut command);
+        }
         // A stored effect may still use the old name of a renamed field. The check for that needs the sender's
         // aggregate type, which is the first part of the effect's idempotency key.
         if key.is_of_effect()
@@ -119,7 +129,11 @@ impl ErasedType {
         if request.precondition == Precondition::Never {
             self.rules.check_command(&command, true)?;
         }
-        self.validate(name, body, is_trusted)?;
+        let sender = match key.is_of_inbox() {
+            true => Sender::Program,
+            false => Sender::Client,
+        };
+        self.validate(name, body, sender, is_trusted)?;
         Ok(Instruction::Decide(command))
     }
 
@@ -188,8 +202,12 @@ impl ErasedType {
         if is_effect && name == ERASE_COMMAND {
             return Ok(());
         }
-        (self.rules).check_command(&self.parse(name, body, is_effect)?, is_due)?;
-        self.validate(name, body, is_effect)
+        let mut command = self.parse(name, body, is_effect)?;
+        if is_effect {
+            modules::trim(&mut command);
+        }
+        self.rules.check_command(&command, is_due)?;
+        self.validate(name, body, Sender::Client, is_effect)
     }
 
     /// Parses a command in a client's transaction. Does not check it against its schema.
@@ -202,12 +220,20 @@ impl ErasedType {
         self.schemas.get().is_some_and(|schemas| schemas.has(name))
     }
 
-    /// Checks a client's command against its schema. Always passes if schema validation is off.
-    pub(crate) fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure> {
-        self.validate(name, body, false)
+    /// Checks a command against its schema.
+    pub(crate) fn check_schema(
+        &self,
+        name: &str,
+        body: &[u8],
+        sender: Sender,
+    ) -> Result<(), Failure> {
+        match self.schemas.get() {
+            Some(schemas) => schemas.check(name, body, sender).map_err(malformed),
+            None => Ok(()),
+        }
     }
 
-    /// Enables schema validation of client commands.
+    /// Compiles the commands' schemas.
     pub(crate) fn validate_commands(&self) -> Result<(), SchemaError> {
         let schemas = self.rules.command_schemas()?;
         self.schemas.get_or_init(|| schemas);

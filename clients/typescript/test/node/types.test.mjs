@@ -9,12 +9,13 @@ import { test } from "node:test";
 import { PACKAGE, TIMEOUT_MS, startNode } from "./harness.mjs";
 
 const SALES = `export default {
-  api: 1,
+  api: 3,
   views: {
     sales: {
       key: "id",
       columns: { id: "text", buyer_id: "text", at: "time" },
       links: { buyer: { column: "buyer_id", view: "accounts" } },
+      keepsErased: true,
       on: { account: { AccountOpened() {} } },
     },
   },

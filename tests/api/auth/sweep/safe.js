@@ -30,7 +30,7 @@ const safe = {
   commands: {
     Fill: { schema: filling, decide: (state, data) => (state.secret ? [] : [{ type: "Filled", data }]) },
     Touch: { schema: anything, decide: checked("decide", ({ secret }) => (secret ? [{ type: "Touched" }] : [])) },
-    Note: { schema: object({ text: { type: "string", pattern: "^[0-9]+$" } }), decide: () => [] },
+    Note: { schema: { ...object({ text: { type: "string", pattern: "^[0-9]+$" } }), additionalProperties: true }, decide: () => [] },
   },
   events: {
     Filled: {
@@ -50,7 +50,7 @@ const rowsOf = (type) => ({ from: type, key: "id", columns: { id: "text" }, row:
 const publish = { Filled: checked("publish", () => ({ type: "filled", data: {} })) };
 
 export default {
-  api: 2,
+  api: 3,
   aggregates: {
     vault: { ...safe, present: checked("present", () => ({ isLocked: true })) },
     purse: safe,

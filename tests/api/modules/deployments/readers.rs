@@ -9,12 +9,12 @@ use tempfile::TempDir;
 use crate::cases::Fixture;
 use crate::modules::access::{by, policy};
 use crate::modules::{
-    Modules as _, activate, command, patched, put, reasons, serving, text, two_shards,
+    Modules as _, activate_with_loss, command, patched, put, reasons, serving, text, two_shards,
 };
 
 const SALARY: i64 = 73_519;
 
-const STAFF: &str = "export default {api: 2,
+const STAFF: &str = "export default {api: 3,
     aggregates: {employee: {
         initial: {name: '', salary: 0},
         present: (state, caller) => {
@@ -40,7 +40,9 @@ allow = ['events:employee']
 fn staff(statements: &str) -> String {
     patched(
         STAFF,
-        &format!("const e = m.aggregates.employee;\n{statements}"),
+        &format!(
+            "const e = m.aggregates.employee;\n{statements}\nif (e.present) e.presented ??= {{}};"
+        ),
     )
 }
 
@@ -70,7 +72,7 @@ impl Firm {
     /// The warnings of a dry run.
     #[track_caller]
     fn warnings(&self, statements: &str) -> Vec<String> {
-        let answer = self.deploy("dry_run=true&refold=true", statements);
+        let answer = self.deploy("dry_run=true&refold=true&accept_loss=true", statements);
         assert_eq!(answer.status, 200, "{}", answer.text());
         warnings(&answer.json())
     }
@@ -182,10 +184,10 @@ fn a_present_that_fails_on_a_stored_state_is_refused_unless_the_loss_is_accepted
 
     let accepted = firm.deploy("accept_loss=true", throws);
     assert_only(&warnings(&accepted.json()), "`present` fails");
-    // A failure that the active version shares blocks nothing, and neither does a rollback.
+    // A failure that the active version shares blocks nothing.
     assert_eq!(firm.warnings(&format!("{throws} // edited")), [""; 0]);
     assert_eq!(firm.deploy("", "e.present = () => null;").status, 201);
-    let rolled_back = firm.site.ok(&by("root", activate("staff", 2)));
+    let rolled_back = firm.site.ok(&by("root", activate_with_loss("staff", 2)));
     assert_only(&warnings(&rolled_back), "`present` fails");
 }
 
@@ -242,7 +244,7 @@ fn only_history_of_the_same_aggregates_spares_events_the_warning() {
     let file = directory.path().join("policy.toml");
     std::fs::write(&file, roles).unwrap();
     let site = Fixture::with(|it| it.set("AUTH__POLICY_FILE", file.display()));
-    let found = site.ok(&by("root", put("staff", STAFF)))["warnings"].to_string();
+    let found = site.ok(&by("root", put("staff", staff(""))))["warnings"].to_string();
     for (index, (allow, warns)) in cases.into_iter().enumerate() {
         assert_eq!(
             found.contains(&format!("case-{index}-")),

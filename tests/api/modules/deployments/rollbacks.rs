@@ -14,7 +14,9 @@ use super::{
 };
 use crate::cases::assert_problem;
 use crate::modules::refusals::RAISE_ADDED;
-use crate::modules::{Modules as _, activate, command, put, reasons, serving, tally};
+use crate::modules::{
+    Modules as _, activate, activate_with_loss, command, put, reasons, serving, tally,
+};
 
 const CLEAR: &str = "t.events.Cleared = {evolve: () => ({total: 0})}; t.commands.Clear = {decide: () => [{type: 'Cleared'}]};";
 
@@ -193,7 +195,7 @@ fn what_a_withdrawn_version_has_stored_still_counts() {
     for (name, [first, withdrawn, misfit], value) in [
         (
             "field",
-            ["undefined", "{type: 'string'}", "integer"].map(String::from),
+            ["null", "{type: 'string'}", "integer"].map(String::from),
             json!("4"),
         ),
         (
@@ -206,7 +208,7 @@ fn what_a_withdrawn_version_has_stored_still_counts() {
             tally(
                 name,
                 &format!(
-                    "for (const it of [t.commands.Add, t.events.Added]) it.schema.properties.x = {schema};"
+                    "for (const it of [t.commands.Add, t.events.Added]) if ({schema}) it.schema.properties.x = {schema};"
                 ),
             )
         };
@@ -217,7 +219,7 @@ fn what_a_withdrawn_version_has_stored_still_counts() {
             "Add",
             json!({"amount": 1, "x": value}),
         );
-        site.ok(&activate(name, 1));
+        site.ok(&activate_with_loss(name, 1));
         assert_refused(&site, &put(name, with(&misfit)), "schema-changed", "`/x`");
         site.deploy(name, &with(&format!("{withdrawn} /* corrected */")));
     }
@@ -226,7 +228,7 @@ fn what_a_withdrawn_version_has_stored_still_counts() {
 #[test]
 fn a_shared_row_loses_what_a_withdrawn_version_made_of_an_erased_aggregate() {
     let site = serving(&[]);
-    let sum = "t.erase = () => [];
+    let sum = "t.erase = () => []; view.keepsErased = true;
         view.on.tally.Added = (data, _, rows) => rows.put({id: 'all', total: (rows.get('all')?.total ?? 0) + scale(data.amount)});";
     site.deploy("tally", &with_helpers("tally", sum));
     site.add("tally/kept", 10);

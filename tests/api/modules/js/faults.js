@@ -33,8 +33,6 @@ const decisions = {
     for (;;) hoard.push(new Uint8Array(2 ** 20));
   },
   Recurse: () => recurse(0),
-  Now: () => Date.now(), // line: Now
-  NewDate: () => new Date(), // line: NewDate
   Random: () => Math.random(), // line: Random
   Mutate(state) {
     state.log.push("changed"); // line: Mutate
@@ -54,6 +52,8 @@ const evolutions = {
   EvolveThrow() {
     throw new Error("no next state"); // line: EvolveThrow
   },
+  EvolveNow: () => Date.now(), // line: EvolveNow
+  EvolveNewDate: () => new Date(), // line: EvolveNewDate
   EvolveNothing() {},
   StateMap: (state) => ({ ...state, seen: new Map() }),
   StateDate: (state) => ({ ...state, seen: new Date(0) }),
@@ -86,7 +86,7 @@ for (const [name, declare] of Object.entries(effects)) events[name] = { evolve: 
 for (const name in { ...evolutions, ...effects }) commands[name] = { decide: () => [counted, { type: name }] };
 
 export default {
-  api: 1,
+  api: 3,
   aggregates: {
     faulty: { initial: { count: 0, log: [] }, justifications: { operator: 1_000_000 }, rejections: { "too-big": sized }, commands, events },
   },

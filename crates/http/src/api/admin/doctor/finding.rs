@@ -159,6 +159,11 @@ pub(super) const UNIQUE_UNFINISHED: Kind = Kind(
     "Wait if the number of checked aggregates is still growing. Otherwise, check that every shard has a leader, and \
      that all members run the same binary.",
 );
+pub(super) const STATES_DIFFER: Kind = Kind(
+    "states-differ",
+    "`phalanx verify` shows the aggregates. Correct `evolve` unless its change is intended, and raise \
+     `STATE_SCHEMA_VERSION`.",
+);
 pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "store-not-kept",
     "Start one of the members listed in the view store's `nodes` setting, so that it can host the store. \
@@ -209,6 +214,11 @@ pub(super) const SOURCE_PARKED: Kind = Kind(
 pub(super) const ENDPOINT_MISSING: Kind = Kind(
     "endpoint-missing",
     "Add the missing `[endpoints.NAME]` section to the member's settings, and restart the member.",
+);
+pub(super) const MODULE_IMPURE: Kind = Kind(
+    "module-impure",
+    "`phalanx modules logs NAME` names the command. Deploy a version that keeps nothing in its variables between calls, \
+     and does not read the clock while it loads. Then check the events that this version has stored.",
 );
 pub(super) const EFFECTS_PAUSED: Kind = Kind("effects-paused", "Run `phalanx effects resume`.");
 pub(super) const EFFECTS_PARKED: Kind = Kind(
