@@ -23,6 +23,12 @@ impl TrialPresenter {
         Scripted::new(&module.code, index).ok().map(Self)
     }
 
+    /// Whether the type has a `present` function.
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.0.manifest().presented.is_some()
+    }
+
     /// What a read gives `identity`; `None` if the type has no `present`. Blocks the thread.
     ///
     /// # Errors

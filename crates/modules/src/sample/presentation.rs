@@ -210,14 +210,16 @@ impl Sampler<'_> {
         let creator = self.creator(stream)?;
         for reader in check.readers {
             let compare = || check.compare(id, states, &reader.callers(id, creator.as_deref()));
-            // Overloaded engines refuse `present` as they refuse reads. That must not block the deployment of a fix.
             let Ok(Some(outcome)) = Deadline::enforce(self.comparison.deadline.as_deref(), compare)
             else {
-                let warning =
-                    format!("`present` of `{kind}` could not be tried in time for each role");
-                self.survey
-                    .warnings
-                    .insert(format!("{kind} present time"), warning);
+                // Overloaded engines refuse `present` as they refuse reads. `--accept-loss` still deploys a fix.
+                if !check.has_begun && check.presenters[0].exists() {
+                    let loss = ReasonCode::ProtectionRemoved.because(format!(
+                        "`present` of `{kind}` could not be compared with the active one in time, so it may show hidden fields; try again"
+                    ));
+                    self.survey
+                        .record_loss(format!("{kind} present time"), loss);
+                }
                 break;
             };
             let examples = outcome.fields.into_iter().map(|path| (path, id.to_owned()));
