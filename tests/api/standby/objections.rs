@@ -65,20 +65,25 @@ fn a_source_that_seldom_uploads_counts_as_alive() {
     }
 }
 
+/// A single node would refuse to start. A member cannot tell this from lagging.
 #[test]
 fn a_source_whose_data_alone_is_put_back_objects_through_its_backup() {
-    let mut source = Site::source(1);
+    let mut source = Site::new(3, 1).serving();
     fund(&source, "a", 1);
     source.kill();
-    let data_dir = source.cluster.setups[0].data_dir.clone();
-    let snapshot = data_dir.with_extension("snapshot");
-    tools::run(Command::new("cp").arg("-a").arg(&data_dir).arg(&snapshot));
+    let disks = Vec::from_iter(source.cluster.setups.iter().map(|it| it.data_dir.clone()));
+    for path in &disks {
+        let snapshot = path.with_extension("snapshot");
+        tools::run(Command::new("cp").arg("-a").arg(path).arg(snapshot));
+    }
     let mut source = source.serving();
     source.ok(&client::deposit("a", 1000));
     let standby = source.standby(1);
     standby.catch_up_with(&source);
     source.kill();
-    replace(&data_dir, &snapshot);
+    for path in &disks {
+        replace(path, &path.with_extension("snapshot"));
+    }
     let mut source = source.serving();
     source.ok(&client::deposit("a", 2));
 
