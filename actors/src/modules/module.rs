@@ -14,8 +14,8 @@ use super::manifest::{AggregateManifest, JustificationManifest, Manifest, Varian
 use super::names::intern;
 use super::readers::publication::PublicationCode;
 use super::readers::view::ViewCode;
-use super::request::{Script, ScriptError};
-use super::rules::Scripted;
+use super::request::{Request, Script, ScriptError};
+use super::rules::{Checked, Scripted};
 use super::state::Evictions;
 use super::transactions::TransactionCode;
 use crate::api::aggregate::Justification;
@@ -257,6 +257,25 @@ impl Module {
             }
         }
         Ok(parts)
+    }
+
+    /// Describes a violation of the `state` schema that an aggregate has under this version, but not under the active
+    /// one. This call blocks.
+    ///
+    /// # Errors
+    /// See [`ScriptError`].
+    pub fn added_violation(
+        &self,
+        kind: &str,
+        [earlier, state]: &[Value; 2],
+    ) -> Result<Option<String>, ScriptError> {
+        let request = Request::Replayed {
+            r#type: kind,
+            state,
+            earlier,
+        };
+        let Checked { invalid, .. } = request.send(&*self.code.script)?;
+        Ok(invalid.map(|it| format!("`{}`: {}", it.pointer, it.detail)))
     }
 
     /// The number of this module version.

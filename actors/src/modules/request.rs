@@ -225,6 +225,12 @@ pub(super) enum Request<'a> {
         now: Option<i64>,
         trims: bool,
     },
+    /// Looks for a violation of the `state` schema that an aggregate's `earlier` state, from other code, does not have.
+    Replayed {
+        r#type: &'a str,
+        state: &'a serde_json::Value,
+        earlier: &'a serde_json::Value,
+    },
     /// Looks for an undeclared field in a body that another module has made.
     Made {
         r#type: &'a str,

@@ -4,6 +4,11 @@ import { ContractError, isPlain, pointerTo } from "./json.js";
 
 /** An object keeps all its fields if its schema (`{}`, for example) has none of these keywords. */
 const OBJECT_KEYWORDS = ["type", "properties", "patternProperties", "additionalProperties", "unevaluatedProperties", "required", "dependentSchemas", "if"];
+/**
+ * Libraries drop these keys from a record.
+ * @type {(string | number)[]}
+ */
+const RESERVED_KEYS = ["__proto__", "constructor", "prototype"];
 
 /**
  * Throws if the schema `root` has a reference that `declaredPart` cannot resolve.
@@ -86,7 +91,8 @@ export function undeclaredField(root, value, kept, schemas = [root]) {
   for (const [key, item] of Array.isArray(value) ? value.entries() : Object.entries(value)) {
     const found = applied.flatMap((it) => children(it, key));
     const isDeclared = isOpen || found.length > 0 || applied.some((it) => it.unevaluatedProperties || it.required?.includes(key));
-    if (item !== undefined && !isDeclared && !holds(kept, key)) return pointerTo(key);
+    const isReserved = RESERVED_KEYS.includes(key) && isPlain(kept) && applied.every((it) => !holds(it.properties, key));
+    if (item !== undefined && (!isDeclared || isReserved) && !holds(kept, key)) return pointerTo(key);
     const inner = undeclaredField(root, item, holds(kept, key) ? kept[key] : undefined, found);
     if (inner !== undefined) return pointerTo(key) + inner;
   }

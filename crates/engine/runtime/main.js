@@ -11,6 +11,7 @@ import { load } from "./load.js";
 import { inspectMade } from "./made.js";
 import { Runner } from "./runner.js";
 import { certainMismatch, convertedTexts, validate } from "./schema.js";
+import { addedViolation } from "./states.js";
 import { participants, transact } from "./transactions.js";
 import { uniqueValues } from "./unique.js";
 
@@ -152,6 +153,11 @@ export function start(definition, cacheBytes, nextEvent, randomHex) {
       if (checked.invalid) return checked;
       const pointer = droppedField(schema, data, checked.value);
       return pointer === undefined ? { data: seal(checked.value, "the event") } : { invalid: { pointer, detail: UNDECLARED } };
+    },
+    replayed({ type, state, earlier }) {
+      runner.enter(type, "", "state");
+      const schema = module.aggregates[type].state;
+      return { invalid: runner.isCurrent && schema !== undefined ? addedViolation(schema, state, earlier) : undefined };
     },
     made({ type, command }) {
       runner.enter(type, command.name, "schema");

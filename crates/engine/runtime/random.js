@@ -24,16 +24,17 @@ export class Random {
 
   /**
    * Calls the `decide` of a command or a transaction, with `uuid` and `randomHex` in its context.
+   * @param {import("./reads.js").Hook} decide
    * @param {Record<string, any>} definition
    * @param {unknown} state
    * @param {unknown} body
    * @param {object} context
    * @returns {unknown}
    */
-  decide(definition, state, body, context) {
+  decide(decide, definition, state, body, context) {
     this.#isDeciding = true;
     try {
-      return definition.decide(state, body, Object.freeze(Object.defineProperties(context, this.#methods)));
+      return decide.call(definition, state, body, Object.freeze(Object.defineProperties(context, this.#methods)));
     } finally {
       this.#isDeciding = false;
     }

@@ -10,6 +10,7 @@ import { ContractError, fields, isPlain, kindOf, own, seal, sealObject, text } f
 import { checkEffect } from "./made.js";
 import { embeddedMismatch } from "./older.js";
 import { Random } from "./random.js";
+import { Reads } from "./reads.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
 import { conform, isStandard, validate, violation } from "./schema.js";
 import { checkState } from "./states.js";
@@ -58,6 +59,7 @@ export class Runner {
     this.isCurrent = RUNTIME >= 2 && module.api >= 3;
     this.module = module;
     this.random = new Random(randomHex);
+    this.reads = new Reads(this.isCurrent ? module : {});
     this.replaysWithZones = replaysWithZones;
   }
 
@@ -105,7 +107,7 @@ export class Runner {
     const read = valid ? checked : finishBody(command.schema, body, checked.value, trims);
     if (read.invalid) return read;
     this.#hook = "decide";
-    const outcome = this.random.decide(command, state, read.value, context);
+    const outcome = this.random.decide(this.reads.checked(command.decide), command, state, read.value, context);
     if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
     const passed = { schema: command.schema, body: isInPlace ? undefined : body, value: checked.value, valid };
     const events = outcome.map((event) => this.#newEvent(aggregate, event, passed));
@@ -118,7 +120,7 @@ export class Runner {
       if (definition.effects === undefined) continue;
       this.#hook = "effects";
       const after = Object.freeze({ ...context, sequence: context.sequence + index + 1 });
-      const returned = definition.effects(state, event.data, after);
+      const returned = this.reads.checked(definition.effects).call(definition, state, event.data, after);
       if (returned === undefined && !this.isCurrent) continue;
       for (const effect of this.#effects(type, returned, index, context.now)) effects.push(effect);
     }
@@ -214,7 +216,9 @@ export class Runner {
   #evolve(type, state, name, data, isNew = false) {
     const allowsZones = !isNew && this.replaysWithZones;
     this.enter(type, name, "evolve");
-    const next = withClock(null, () => this.module.aggregates[type].events[name].evolve(state, data), allowsZones);
+    const definition = this.module.aggregates[type].events[name];
+    const evolve = isNew ? this.reads.checked(definition.evolve) : definition.evolve;
+    const next = withClock(null, () => evolve.call(definition, state, data), allowsZones);
     if (next === undefined) throw new ContractError("the function must return the next state, but returned undefined");
     return seal(next, "the state", isNew);
   }

@@ -209,6 +209,16 @@ function withShortcut({ type, format, checks: rules = [], check: own } = {}, che
   return (value, other, found) => void (!(Number.isSafeInteger(value) && value > above && value < below) && check(value, other, found));
 }
 
+/**
+ * A state never passes through its schema, so a value that is valid only after `coerce` or `catch` is a violation.
+ * @type {(schema: any, value: unknown, found: import("./schema.js").Mismatch[]) => void}
+ */
+function checkPrimitive(schema, value, found) {
+  const { issues, value: result } = addIssues(schema, value, found);
+  const isTidied = typeof result === "string" && typeof value === "string" && schema._zod?.def.type !== "catch";
+  if (!issues && result !== value && !isTidied) found.push({ pointer: "", detail: "the schema would replace this value" });
+}
+
 /** @type {(schema: unknown) => Check} */
 function wholeCheck(schema) {
   const large = deferred(() => {
@@ -216,7 +226,7 @@ function wholeCheck(schema) {
     return new JsonChecks(root, false).of([root]);
   });
   return (value, other, found) => {
-    if (typeof value !== "object" || value === null) return void addIssues(schema, value, found);
+    if (typeof value !== "object" || value === null) return checkPrimitive(schema, value, found);
     if (partsLeft(value, MAX_WHOLE_PARTS) < 0 || partsLeft(other, MAX_WHOLE_PARTS) < 0) return large(value, other, found);
     const result = addIssues(schema, value, found);
     if (result.issues) return;

@@ -67,7 +67,8 @@ export function transact(runner, name, states, body, context, trims) {
   if (checked.invalid) return checked;
   runner.enter(`the transaction ${name}`, "", "decide");
   const sealed = states.map((state, index) => seal(state, `the state of participant ${index}`));
-  const outcome = withClock(context.now, () => runner.random.decide(transaction, sealed, checked.value, context));
+  const decide = runner.reads.checked(transaction.decide);
+  const outcome = withClock(context.now, () => runner.random.decide(decide, transaction, sealed, checked.value, context));
   if (Array.isArray(outcome)) return { commands: Array.from(outcome, (it) => readSend(it)) };
   if (isPlain(outcome) && outcome.rejection !== undefined) return { rejection: runner.rejection(transaction, outcome) };
   throw new ContractError(`the function must return an array of commands or {rejection}, but returned ${kindOf(outcome)}`);

@@ -26,7 +26,7 @@ export function uniqueValues(runner, type, state, id) {
   for (let index = 0; index < names.length; index++) {
     const name = /** @type {string} */ (names[index]);
     runner.enter(type, name, "unique");
-    const result = functions[name](state, id);
+    const result = runner.reads.checked(functions[name]).call(functions, state, id);
     if (none.includes(result)) continue;
     if (typeof result === "string") values.push([name, text(result, "the value")]);
     else if (Array.isArray(result)) {

@@ -41,6 +41,7 @@ pub(crate) const RUNTIME: &[(&str, &str)] = runtime_files!(
     "made.js",
     "effects.js",
     "random.js",
+    "reads.js",
     "rows.js",
     "unique.js",
     "runner.js",

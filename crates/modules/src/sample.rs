@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use phalanx_actors::format::erasure::is_erased;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::modules::RuleError;
 use phalanx_actors::modules::manifest::AggregateManifest;
+use phalanx_actors::modules::{RuleError, ScriptError};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed as _, FeedCursor, Journal as _, JournalError};
 use phalanx_actors::replay::verify::StreamCheck;
@@ -318,6 +318,9 @@ impl Sampler<'_> {
                 if let (Some(check), Some(states)) = (&mut present, &verdict.newest_states) {
                     self.check_present(check, stream, states)?;
                 }
+                if let Some(states) = verdict.newest_states.as_ref().filter(|[a, b]| a != b) {
+                    self.check_state(stream, states)?;
+                }
                 let is_detailed = index < DETAILED_STREAMS;
                 let has_new_upcaster = compatibility::changed_upcasters(old, new).next().is_some();
                 if is_detailed || has_new_upcaster {
@@ -339,6 +342,23 @@ impl Sampler<'_> {
                 break;
             }
         }
+        Ok(())
+    }
+
+    /// Compares a state that the new code changes with its schema. Commands would not notice such a violation.
+    fn check_state(&mut self, stream: &StreamName, states: &[Value; 2]) -> Result<(), Failure> {
+        let kind = stream.aggregate_type();
+        let module = (self.next.aggregate(kind)).and_then(|(owner, _)| self.next.module(owner));
+        let violation = match module.map(|it| it.added_violation(kind, states)) {
+            Some(Err(error @ ScriptError::Unavailable(_))) => return Err(not_ready(error)),
+            Some(Err(error)) => error.to_string(),
+            Some(Ok(Some(violation))) => violation,
+            Some(Ok(None)) | None => return Ok(()),
+        };
+        let loss = ReasonCode::ReplayDiverged.because(format!(
+            "the new code gives {stream} a state that violates its schema at {violation}; correct `evolve`"
+        ));
+        self.survey.record_loss(format!("{kind} state"), loss);
         Ok(())
     }
 

@@ -45,6 +45,20 @@ test("a new state must fit its schema, but a replay does not check", () => {
   set({ api: 2, state: z.object(state) }, { n: 11 }).thenState({ n: 11 });
 });
 
+test("a state may not hold a value that its schema would replace", () => {
+  const cases: [object, unknown][] = [[z.coerce.number(), "057"], [z.int().catch(0), "05"], [z.enum(["a"]).catch("a"), "b"], [natural.catch(0), -1]];
+  for (const [n, value] of cases) assert.throws(() => set({ state: { n }, initial: {} }, { n: value }), /at \/n: the schema would replace/);
+  const state = { n: z.coerce.number(), m: natural.min(1).catch(0), text: z.string().trim() };
+  set({ state, initial: {} }, { n: 1.5, m: 0, text: "a " }).thenState({ n: 1.5, m: 0, text: "a " });
+});
+
+test("a record's key that a library drops is refused", () => {
+  const valibot = toStandardJsonSchema(v.object({ all: v.record(v.string(), v.number()) }));
+  assert.throws(() => set({ data: valibot }, { all: { prototype: 1 } }), /drops \/all\/prototype/);
+  assert.throws(() => set({ data: { all: z.record(z.string(), z.int()) } }, JSON.parse('{"all": {"__proto__": 1}}')), /drops \/all\/__proto__/);
+  set({ data: { all: z.record(z.string(), z.int()) } }, { all: { prototype: 1 } }).thenState({ all: { prototype: 1 } });
+});
+
 test("only a violation at a path that had none fails a command", () => {
   const valibot = v.pipe(v.number(), v.minValue(0));
   const schemas = [

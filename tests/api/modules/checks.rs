@@ -113,6 +113,24 @@ fn a_retry_gets_its_reply_and_a_stored_body_is_trimmed_after_a_field_is_dropped(
 }
 
 #[test]
+fn a_function_that_reads_an_undeclared_field_fails_its_command() {
+    let site = serving(&[]);
+    // The first `data.totl` belongs to another `data`, and the second is reached only above 9.
+    let evolve = "t.events.Added.evolve = (state, data) => data.amount > 9
+        ? {total: data.totl ?? 0}
+        : [{totl: data.amount}].map((data) => ({total: state.total + data.totl}))[0];";
+    site.deploy("tally", &super::tally("tally", evolve));
+    site.add("tally/a", 5);
+    let large = command("tally/a", "Add", json!({"amount": 10}));
+    assert_refused(
+        &site.answer(&large),
+        500,
+        "module-failed",
+        "it reads `totl`",
+    );
+}
+
+#[test]
 fn a_body_for_another_module_fails_when_it_is_made() {
     let site = serving(&[]);
     site.deploy("notes", NOTES);

@@ -71,11 +71,12 @@ impl ErasedType {
         if !(self.commands.iter().any(|known| known == name)
             || (is_effect && self.rules.has_command(name)))
         {
-            let detail = format!(
-                "`{}` has no command `{name}`; it has {}",
-                self.rules.name(),
-                self.commands.join(", ")
-            );
+            let known = match self.commands.is_empty() {
+                true => "no public ones".to_owned(),
+                false => self.commands.join(", "),
+            };
+            let kind = self.rules.name();
+            let detail = format!("`{kind}` has no command `{name}`; it has {known}");
             return Err(Failure::new(FailureKind::UnknownCommand, detail));
         }
         self.rules.parse_command(name, body)

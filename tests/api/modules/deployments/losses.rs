@@ -14,6 +14,23 @@ fn assert_warns(reply: &Value, words: &str) {
     assert!(reply["warnings"].to_string().contains(words), "{reply}");
 }
 
+#[test]
+fn new_code_may_not_give_a_stored_aggregate_an_invalid_state() {
+    let site = serving(&["tally"]);
+    site.add("tally/a", 5);
+    let with_fees = |step: &str| {
+        let statements = format!(
+            "t.initial.fees = 0; t.state = object({{total: {{...integer, maximum: 3}}, fees: integer}});
+            t.events.Added.evolve = (it, data) => ({{total: it.total + data.amount, fees: it.fees + {step}}});"
+        );
+        tally("tally", &statements)
+    };
+    let halves = put("tally", with_fees("data.amount / 2"));
+    assert_refused(&site, &halves, "replay-diverged", "its schema at `/fees`");
+    // The stricter `total` refuses nothing, because the new code does not change it.
+    site.deploy("tally", &with_fees("1"));
+}
+
 fn upcasting(result: &str) -> String {
     tally(
         "tally",
