@@ -52,7 +52,7 @@ const publish = { Filled: checked("publish", () => ({ type: "filled", data: {} }
 export default {
   api: 3,
   aggregates: {
-    vault: { ...safe, present: checked("present", () => ({ isLocked: true })) },
+    vault: { ...safe, present: checked("present", () => ({ isLocked: true })), presented: {} },
     purse: safe,
     // It holds no secret, and its effects fail at those who do.
     payer: {

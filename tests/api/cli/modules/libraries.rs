@@ -110,7 +110,10 @@ fn the_short_forms_of_the_reference_run_with_zod() {
     let reference = include_str!("../../../../docs/reference/modules.md");
     assert!(reference.contains(source));
     let sdk = repository().join("modules/sdk/src/index.js");
-    project.write("sdk.js", std::fs::read(sdk).unwrap());
+    project.write(
+        "sdk.js",
+        format!("export * from {:?};", sdk.to_str().unwrap()),
+    );
     project.write("todo.ts", source.replace("phalanx-sdk", "./sdk.js"));
     let fixture = Fixture::new();
     project.run(&fixture, "deploy todo.ts").ok();

@@ -1,7 +1,6 @@
 //! Whatever removes a protection needs `--accept-loss`, in a deployment and in a rollback.
 
 use super::assert_refused;
-use crate::cases::Fixture;
 use crate::modules::runtimes::stored_tally;
 use crate::modules::{Modules as _, activate, activate_with_loss, put, serving, tally};
 
@@ -60,17 +59,6 @@ fn a_version_without_a_protection_needs_accept_loss() {
         let warnings = site.ok(&activate_with_loss(name, 1))["warnings"].to_string();
         assert!(warnings.contains(words), "{warnings}");
     }
-}
-
-/// The active `present` runs until its CPU limit, which is longer than the time for the sample.
-#[test]
-fn a_present_that_cannot_be_compared_in_time_needs_accept_loss() {
-    let site = Fixture::with(|setup| setup.set("MODULES__CPU_LIMIT_MS", 5_100));
-    let endless = "t.present = () => { for (;;); }; t.presented = {};";
-    site.deploy("tally", &tally("tally", endless));
-    site.add("tally/a", 5);
-    let open = tally("tally", "t.present = (it) => it; t.presented = {};");
-    assert_refused(&site, &put("tally", open), "protection-removed", "in time");
 }
 
 #[test]

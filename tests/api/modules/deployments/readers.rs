@@ -54,10 +54,14 @@ struct Firm {
 
 impl Firm {
     fn new(statements: &str) -> Self {
+        Self::with_roles("", statements)
+    }
+
+    fn with_roles(roles: &str, statements: &str) -> Self {
         let directory = harness::temp_dir();
         let file = directory.path().join("policy.toml");
         let overlap = "allow_overlaps = [['{subject}', '{claim:firm}!*']]\n";
-        std::fs::write(&file, [overlap, &policy(), ROLES].concat()).unwrap();
+        std::fs::write(&file, [overlap, &policy(), ROLES, roles].concat()).unwrap();
         let site = Fixture::with(|it| two_shards(it).set("AUTH__POLICY_FILE", file.display()));
         site.ok(&by("root", put("staff", staff(statements))));
         site.ok(&by("root", hire()));
@@ -189,6 +193,17 @@ fn a_present_that_fails_on_a_stored_state_is_refused_unless_the_loss_is_accepted
     assert_eq!(firm.deploy("", "e.present = () => null;").status, 201);
     let rolled_back = firm.site.ok(&by("root", activate_with_loss("staff", 2)));
     assert_only(&warnings(&rolled_back), "`present` fails");
+}
+
+/// The active `present` uses up its CPU limit for each caller of twelve roles, which outlasts the time for the sample.
+#[test]
+fn a_present_that_cannot_be_compared_in_time_is_refused() {
+    let role = |n| format!("[roles.slow{n}]\nallow = ['read:employee/*']\n");
+    let endless = "e.present = (_, {roles}) => { while (/slow/.test(roles)); return {}; };";
+    let firm = Firm::with_roles(&String::from_iter((0..12).map(role)), endless);
+    let refused = firm.deploy("", "e.present = () => ({});");
+    assert_eq!(reasons(&refused), ["protection-removed"]);
+    assert!(refused.text().contains("in time"), "{}", refused.text());
 }
 
 #[test]
