@@ -147,6 +147,12 @@ struct Resolved {
     count: u64,
 }
 
+/// The answer to a retry that has failed.
+#[derive(Deserialize)]
+struct ParkedAgain {
+    reason: String,
+}
+
 impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
         let url = &self.node.url;
@@ -185,6 +191,15 @@ impl Arguments {
             Ok(body) => body,
             Err(error) => return refusal::show(&error, refusal::Subject::Node(url), self.json),
         };
+        if matches!(self.command, Command::Retry(_))
+            && let Ok(ParkedAgain { reason }) = serde_json::from_slice(&body)
+        {
+            if self.json {
+                output::result(&[&body[..], b"\n"].concat());
+            }
+            let reason = output::printable(&reason);
+            return output::failed(&format_args!("an effect is parked again: {reason}"));
+        }
         match self.command {
             _ if self.json => output::result(&[&body[..], b"\n"].concat()),
             Command::List(_) | Command::Parked => show(&body, "list of effects", render),

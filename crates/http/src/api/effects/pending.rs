@@ -11,8 +11,8 @@ use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::client;
 use super::paging::{self, Paging};
+use super::{client, retried};
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, NoQuery, Segments};
 use crate::api::segments::decode;
@@ -215,14 +215,27 @@ async fn resolve(
         (Resolved::Done, Resolution::Discard) => "discarded",
         (_, Resolution::Retry) => "pending",
     };
+    if resolution == Resolution::Retry
+        && let Some(reason) = retried::failure(&app, std::slice::from_ref(&id)).await
+    {
+        return rendered(&json!({"id": id.to_string(), "state": "parked", "reason": reason}));
+    }
     rendered(&json!({"id": id.to_string(), "state": state}))
 }
 
 /// `POST /v1/effects/{retry|discard}`.
 async fn resolve_all(State(app): AppState, _: NoQuery, resolution: Resolution) -> Answered {
+    let followed = match resolution {
+        // If a shard does not answer, the retry itself reports that.
+        Resolution::Retry => retried::sample(&app).await.unwrap_or_default(),
+        Resolution::Discard => Vec::new(),
+    };
     let count = client(&app).resolve_all(resolution).await;
     let partly = "other effects may have changed: list the parked ones, and repeat the request";
     let count = count.map_err(|failure| Problem::from(failure).and(partly))?;
+    if let Some(reason) = retried::failure(&app, &followed).await {
+        return rendered(&json!({"count": count, "state": "parked", "reason": reason}));
+    }
     let state = match resolution {
         Resolution::Retry => "pending",
         Resolution::Discard => "discarded",
