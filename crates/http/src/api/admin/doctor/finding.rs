@@ -94,7 +94,7 @@ pub(super) fn unchecked_member() -> Finding {
     unchecked("a member", "it does not answer")
 }
 
-const UNCHECKED: Kind = Kind(
+pub(super) const UNCHECKED: Kind = Kind(
     "unchecked",
     "Retry once every member and store is running and up to date. `phalanx cluster status` shows members and \
      leaders.",

@@ -58,8 +58,30 @@ pub struct Reason {
     pub verdict: Verdict,
 }
 
-/// Returns the verdict and its reasons, the worst first.
-pub(super) fn judge(mode: Mode, found: Vec<Finding>) -> (Verdict, Vec<Reason>) {
+/// Whether `found` follows from `cause`, and so tells an operator nothing more. It never gives a worse verdict.
+fn follows_from(found: &Finding, cause: &Finding) -> bool {
+    let is_unchecked = found.is(&finding::UNCHECKED);
+    if cause.is(&finding::MEMBER_DOWN) {
+        return is_unchecked && found.nodes == cause.nodes;
+    }
+    // These cannot be checked, or cannot keep up, while a shard has no leader.
+    let lagging = [
+        finding::NOT_READY,
+        finding::VIEW_BEHIND,
+        finding::SUBSCRIPTION_BEHIND,
+    ];
+    let needs_leaders =
+        (is_unchecked && found.nodes.is_empty()) || lagging.iter().any(|it| found.is(it));
+    match cause.is(&finding::QUORUM_LOST) {
+        true => needs_leaders || found.is(&finding::NO_LEADER),
+        false => needs_leaders && cause.is(&finding::NO_LEADER),
+    }
+}
+
+/// Returns the verdict and its reasons, one for each cause, the worst first.
+pub(super) fn judge(mode: Mode, mut found: Vec<Finding>) -> (Verdict, Vec<Reason>) {
+    let causes = found.clone();
+    found.retain(|it| !causes.iter().any(|cause| follows_from(it, cause)));
     let reason = |found| Reason {
         verdict: Verdict::of(&found),
         found,
