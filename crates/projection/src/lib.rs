@@ -52,7 +52,7 @@ pub use self::control::bulk_retry::RetryCursor;
 pub use self::control::letters::DeadLetter;
 pub use self::control::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
 pub use self::control::writer_election::Membership;
-pub use self::pipeline::retry::{Retried, RetryRecorder};
+pub use self::pipeline::retry::{ParkedEvent, Retried, RetryRecorder};
 pub use self::query::claims::{ClaimValues, MAX_CLAIM_ROWS};
 pub use self::query::handle::{
     StoreDirectory, StoreReport, ViewLocation, ViewReport, ViewRoute, ViewsHandle,

@@ -69,7 +69,15 @@ struct DeadLetters {
 struct Retried {
     resolved: bool,
     handled: u64,
+    #[serde(default)]
+    skipped: bool,
+    parked: Option<ParkedEvent>,
     reason: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ParkedEvent {
+    sequence_number: u64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -78,6 +86,8 @@ struct RetriedAll {
     attempted: u64,
     failed: u64,
     handled: u64,
+    #[serde(default)]
+    skipped: u64,
     reason: Option<String>,
     next_cursor: Option<String>,
 }
@@ -117,7 +127,7 @@ impl Named {
     fn attempt_all(&self, what: &str) -> Result<String, Failed> {
         let path = self.path(&format!("/dead-letters/{what}?limit={RETRY_PAGE_SIZE}"));
         let mut answer = self.node.post(&path, RETRY_TIMEOUT)?;
-        let (mut attempted, mut failed, mut handled) = (0, 0, 0);
+        let (mut attempted, mut failed, mut handled, mut skipped) = (0, 0, 0, 0);
         let (mut answers, mut reason) = (String::new(), None);
         loop {
             let part: RetriedAll = read(&answer)?;
@@ -125,6 +135,7 @@ impl Named {
             attempted += part.attempted;
             failed += part.failed;
             handled += part.handled;
+            skipped += part.skipped;
             reason = reason.or(part.reason);
             let Some(cursor) = part.next_cursor else {
                 break;
@@ -136,9 +147,11 @@ impl Named {
                 client::post(&self.node.url, &next, "", RETRY_TIMEOUT).map_err(Failed::Request)?;
         }
         let resolved = attempted - failed;
-        let summary = format!(
-            "{resolved} of {attempted} dead letters are resolved, and {handled} events were applied"
-        );
+        let done = match skipped {
+            0 => format!("{resolved} of {attempted} dead letters are resolved"),
+            _ => format!("{skipped} events were skipped"),
+        };
+        let summary = format!("{done}, and {handled} events were applied");
         match (self.node.json, failed) {
             (true, 0) => Ok(answers),
             (true, _) => Err(Failed::Incomplete(answers)),
@@ -177,8 +190,16 @@ impl Letter {
             }
             let reason = output::printable(&retried.reason.unwrap_or_default());
             let (name, node_flags) = (&named.name, named.node.node_flags());
+            let skipped = match retried.skipped {
+                true => "the event was skipped and ",
+                false => "",
+            };
+            let failed = retried.parked.map_or_else(
+                || "one".to_owned(),
+                |it| format!("event {}", it.sequence_number),
+            );
             return Err(Failed::Incomplete(format!(
-                "{} events were applied, then one failed: {reason}\n\
+                "{skipped}{} events were applied, then {failed} failed: {reason}\n\
                  fix the cause and retry, or skip that event: `phalanx projections skip {name} {letter} \
                  {node_flags}`",
                 retried.handled

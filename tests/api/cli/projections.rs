@@ -191,21 +191,44 @@ fn all_dead_letters_are_retried_at_once() {
 }
 
 #[test]
-fn skipping_all_costs_one_event_of_each_aggregate_that_was_parked_then() {
+fn skipping_all_leaves_out_every_failing_event_that_was_stored_before() {
     let fixture = with_full_total();
-    park(&fixture, 0..3, &[1, 2]);
+    // One after the other, so that the dead letters are in this order.
+    for n in 0..3 {
+        park(&fixture, n..n + 1, &[1, 2]);
+    }
     let skip = |query: &str| fixture.send(&Request::post(&format!("{LETTERS}/skip{query}"), ""));
-    let counts = |it: &Value| json!([it["attempted"], it["failed"], it["next_cursor"].is_null()]);
-    let first = skip("?limit=2").json();
-    assert_eq!(counts(&first), json!([2, 2, false]), "{first}");
-    park(&fixture, 3..4, &[1]);
+    let counts = |it: &Value| json!([it["skipped"], it["failed"], it["next_cursor"].is_null()]);
+    let first = skip("?limit=3").json();
+    assert_eq!(counts(&first), json!([3, 0, false]), "{first}");
+
+    let http = &mut fixture.node.client();
+    client::expect_success(http, &client::deposit("p-2", 3));
+    client::expect_success(http, &client::open("late"));
+    client::expect_success(http, &client::deposit("late", 1));
+    let parked = || {
+        let letters = fixture.send(&Request::get(LETTERS)).json()["dead_letters"].take();
+        let letters = letters.as_array().unwrap().iter();
+        Value::from_iter(letters.map(|it| json!([it["aggregate_id"], it["sequence_number"]])))
+    };
+    wait::until("the late event is parked", Duration::from_secs(60), || {
+        parked().get(2).map(drop)
+    });
     let cursor = first["next_cursor"].as_str().unwrap();
-    let rest = skip(&format!("?cursor={cursor}")).json();
-    assert_eq!(counts(&rest), json!([1, 1, true]), "{rest}");
-    let letters = park(&fixture, 4..4, &[]);
-    let failing: Vec<&Value> = letters.iter().map(|it| &it["sequence_number"]).collect();
-    assert_eq!(failing, [3, 3, 3, 2]);
-    assert_eq!(counts(&skip("").json()), json!([4, 0, true]));
+    assert_eq!(skip(&format!("?cursor={cursor}")).json()["skipped"], 3);
+    wait::until(
+        "only the new events are parked",
+        Duration::from_secs(60),
+        || {
+            let parked = parked();
+            let has = |it: Value| parked.as_array().unwrap().contains(&it);
+            (has(json!(["p-2", 4])) && has(json!(["late", 2]))).then_some(())
+        },
+    );
+    let url = format!("http://{}", fixture.node.address);
+    let (code, out, error) = phalanx(&url, &["skip", "account_totals", "--all"]);
+    let said = "2 events were skipped, and 0 events were applied\n";
+    assert_eq!((code, out.as_str()), (0, said), "{error}");
     assert_eq!(counts(&skip("").json()), json!([0, 0, true]));
     for query in ["?cursor=x", "?limit=0", "?all=true"] {
         assert_eq!(skip(query).code(), "invalid-query");

@@ -71,7 +71,9 @@ fn a_state_that_gives_no_valid_row_has_a_dead_letter_until_it_changes() {
         assert_eq!(ids(&site, "open_bills"), json!(["a"]));
         charge(&site, "a", "ada", 1);
         assert!(text(&letters(&site, "open_bills")[0]["reason"]).contains("due"));
-        assert_eq!(attempt_all(&site, "open_bills", "skip")["failed"], 1);
+        assert_eq!(attempt_all(&site, "open_bills", "retry")["failed"], 1);
+        let skip = Request::new("POST", "/v1/projections/open_bills/dead-letters/skip");
+        assert_eq!(site.send(&skip).code(), "skip-refused");
         assert_eq!(ids(&site, "open_bills"), json!([]));
         charge(&site, "a", "ada", 1);
         assert_eq!(letters(&site, "open_bills"), json!([]));

@@ -255,9 +255,9 @@ codes! {
         "Wait for it to finish. /v1/projections shows its progress.";
     SkipRefused "skip-refused" CONFLICT false NotApplied
         "The event cannot be skipped"
-        "The access policy takes callers' permissions from this view. Skipping the event could leave a revoked \
-         permission in force."
-        "Fix the view's handler, and retry the parked event.";
+        "The view's rows come from whole states, or the access policy takes callers' permissions from it, so that \
+         skipping the event could leave a revoked permission in force."
+        "Deploy a corrected view. A view of states also recovers when a command makes the state give a valid row.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
         "This change of the members is refused"
         "`rejection` says why. `id-taken`: another member has this id, or the member is known at another \

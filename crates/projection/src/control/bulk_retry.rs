@@ -1,8 +1,8 @@
 //! Retries or skips all dead letters of a projection.
 //!
 //! There can be any number of dead letters, so one pass over them may take several `retry_all` calls. Invariant: a
-//! pass attempts each dead letter once, and ignores those created after it began. An aggregate has at most one dead
-//! letter at a time, so a pass that skips dead letters drops at most one event per aggregate.
+//! pass retries each dead letter once, and ignores those created after it began. A pass that skips also skips the
+//! aggregate's later events that fail, but none that was stored after it began, so it ends.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,26 +17,29 @@ const TIME_BUDGET: Duration = Duration::from_secs(10);
 /// How many dead letters are read at a time.
 const PAGE_LETTERS: u32 = 256;
 
-/// The range of dead-letter ids left to retry.
+/// The range of dead-letter ids left to retry, and when the pass began.
 #[derive(Debug, Clone, Copy)]
 pub struct RetryCursor {
     after: i64,
     last: i64,
+    began_us: i64,
 }
 
 impl RetryCursor {
     pub fn parse(text: &str) -> Option<Self> {
-        let (after, last) = text.split_once('.')?;
+        let (after, rest) = text.split_once('.')?;
+        let (last, began_us) = rest.split_once('.')?;
         Some(Self {
             after: after.parse().ok()?,
             last: last.parse().ok()?,
+            began_us: began_us.parse().ok()?,
         })
     }
 }
 
 impl fmt::Display for RetryCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.after, self.last)
+        write!(f, "{}.{}.{}", self.after, self.last, self.began_us)
     }
 }
 
@@ -48,6 +51,8 @@ pub struct RetriedAll {
     pub failed: u64,
     /// How many events the retries handled.
     pub handled: u64,
+    /// How many events were left out.
+    pub skipped: u64,
     /// The reason for the first failure.
     pub reason: Option<String>,
     /// The cursor to pass to the next call. `None` when nothing is left to retry.
@@ -69,6 +74,7 @@ impl Views {
             None => RetryCursor {
                 after: 0,
                 last: self.last_letter(name).await?,
+                began_us: self.0.clock.now().as_microsecond(),
             },
         };
         let mut all = RetriedAll::default();
@@ -102,21 +108,28 @@ impl Views {
                 return Ok(true);
             }
             for letter in page {
-                if all.attempted >= limit || Instant::now() >= deadline {
-                    return Ok(false);
-                }
-                match self.retry(name, letter.id, skip).await {
-                    Ok(retried) => {
-                        all.attempted += 1;
-                        all.failed += u64::from(!retried.resolved);
-                        all.handled += retried.handled;
-                        all.reason = all.reason.take().or(retried.reason);
+                while cursor.after < letter.id {
+                    if all.attempted >= limit || Instant::now() >= deadline {
+                        return Ok(false);
                     }
-                    // The dead letter was resolved after `page` was read.
-                    Err(OperationError::NoLetter) => {}
-                    Err(error) => return Err(error),
+                    match self.retry(name, letter.id, skip).await {
+                        Ok(retried) => {
+                            all.attempted += 1;
+                            all.handled += retried.handled;
+                            all.skipped += u64::from(retried.skipped);
+                            let next = retried.parked.filter(|it| it.time_us <= cursor.began_us);
+                            if retried.skipped && next.is_some() {
+                                continue;
+                            }
+                            all.failed += u64::from(!retried.resolved);
+                            all.reason = all.reason.take().or(retried.reason);
+                        }
+                        // The dead letter was resolved after `page` was read.
+                        Err(OperationError::NoLetter) => {}
+                        Err(error) => return Err(error),
+                    }
+                    cursor.after = letter.id;
                 }
-                cursor.after = letter.id;
             }
         }
     }

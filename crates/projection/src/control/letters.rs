@@ -125,6 +125,8 @@ impl Views {
             Err(error @ ProjectorError::Unreachable { handled, .. }) => Ok(Retried {
                 resolved: false,
                 handled,
+                skipped: skip && handled > 0,
+                parked: None,
                 reason: Some(error.to_string()),
             }),
             Err(ProjectorError::Store(error)) => Err(match Arc::try_unwrap(error) {

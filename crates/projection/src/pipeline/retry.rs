@@ -38,9 +38,23 @@ pub struct Retried {
     pub resolved: bool,
     /// How many events the retry handled.
     pub handled: u64,
+    /// Whether the failed event was left out. A later one may be parked in its place.
+    pub skipped: bool,
+    /// The event on which the attempt failed, and which is now parked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parked: Option<ParkedEvent>,
     /// Why the attempt failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+}
+
+/// The event of an aggregate that a retry or a skip has left parked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct ParkedEvent {
+    /// The event's place in its stream.
+    pub sequence_number: u64,
+    #[serde(skip)]
+    pub(crate) time_us: i64,
 }
 
 /// Writes retries into the cluster's log.
@@ -107,6 +121,7 @@ pub(super) struct Attempt<'a> {
     /// The next event's sequence number.
     sequence: u64,
     handled: u64,
+    parked: Option<ParkedEvent>,
 }
 
 impl<'a> Attempt<'a> {
@@ -132,6 +147,7 @@ impl<'a> Attempt<'a> {
             until,
             is_recorded: false,
             handled: 0,
+            parked: None,
         }
     }
 
@@ -151,6 +167,8 @@ impl<'a> Attempt<'a> {
         Ok(Retried {
             resolved: reason.is_none(),
             handled: self.handled,
+            skipped: self.retry.is_skip && !self.set.definition.is_of_state(),
+            parked: self.parked,
             reason,
         })
     }
@@ -229,6 +247,10 @@ impl<'a> Attempt<'a> {
         let letter = refused
             .map(|(event, reason)| StoredDeadLetter::new(&event, reason, attempts, parked_us));
         let reason = letter.as_ref().map(|letter| letter.reason.clone());
+        self.parked = letter.as_ref().map(|letter| ParkedEvent {
+            sequence_number: letter.sequence_number,
+            time_us: letter.time_us,
+        });
         self.commit(done, letter).await?;
         Ok(reason)
     }

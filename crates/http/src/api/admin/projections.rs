@@ -149,7 +149,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "/v1/projections/{projection}/dead-letters/skip",
             true,
             "skipDeadLetters",
-            "Skip all parked events, and retry the later events",
+            "Skip all parked events, and the later events that fail",
         ),
     ]
 }
@@ -246,24 +246,36 @@ async fn retry_all(
         "attempted": all.attempted,
         "failed": all.failed,
         "handled": all.handled,
+        "skipped": all.skipped,
         "reason": all.reason,
         "cluster_wide": true,
         "next_cursor": all.next.map(|cursor| cursor.to_string()),
     }))
 }
 
-/// Refuses to skip an event in a view from which the access policy reads a claim. If the event revokes access,
-/// skipping it would leave that access in place permanently.
 fn check_skip(app: &App, name: &str, skip: bool) -> Result<(), Box<Problem>> {
-    let (view, sources) = (decoded(name)?, claims::sources(app));
-    let Some(claim) = sources.iter().find(|it| skip && it.view == view) else {
-        return Ok(());
-    };
-    let detail = format!(
-        "the view `{view}` supplies the claim `{}` for access control, so none of its events can be skipped",
-        claim.name
-    );
-    Err(Box::new(Problem::new(Code::SkipRefused, detail)))
+    match skip_refusal(app, &decoded(name)?).filter(|_| skip) {
+        Some(detail) => Err(Box::new(Problem::new(Code::SkipRefused, detail))),
+        None => Ok(()),
+    }
+}
+
+/// Why a view cannot skip an event, and what resolves a parked one instead; `None` if it can.
+pub(super) fn skip_refusal(app: &App, view: &str) -> Option<String> {
+    // If the event revokes access, skipping it would leave that access in place permanently.
+    if let Some(claim) = claims::sources(app).iter().find(|it| it.view == view) {
+        return Some(format!(
+            "The view `{view}` supplies the claim `{}` for access control, so it needs every event. Deploy a corrected \
+             handler, or remove the cause and retry.",
+            claim.name
+        ));
+    }
+    app.served().view(view)?.is_of_state().then(|| {
+        format!(
+            "A row of the view `{view}` comes from its aggregate's whole state, so it needs every event. Send a \
+             command after which the state gives a valid row, or deploy a corrected view."
+        )
+    })
 }
 
 /// The store that holds a projection.
@@ -292,6 +304,8 @@ struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     moving_to: Option<&'static str>,
     whole: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skip_refusal: Option<String>,
 }
 
 impl Status {
@@ -302,6 +316,7 @@ impl Status {
         Self {
             store: route.map_or(DEFAULT_STORE, |it| &it.store).to_owned(),
             moving_to: route.and_then(|it| it.moving_to),
+            skip_refusal: skip_refusal(app, status.name).filter(|_| status.dead_letters > 0),
             status,
             whole,
         }

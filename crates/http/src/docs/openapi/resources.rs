@@ -75,6 +75,8 @@ fn add_projections(components: &mut Components) {
         "whole": {"type": "boolean", "description": "Whether the view has caught up on this node."},
         "kept_rows": {"type": "boolean", "description": "Present while the view has rows that a deployment with \
             `keep_rows` did not rebuild."},
+        "skip_refusal": {"type": "string", "description": "Present if the view has parked events and cannot skip them. \
+            It says why, and what resolves them."},
         "aggregate_types": array(string()),
         "lag": reference("Lag"),
         "events_handled": count,
@@ -139,6 +141,8 @@ fn add_projections(components: &mut Components) {
         "node": node,
         "resolved": {"type": "boolean", "description": "Whether the parked event is gone."},
         "handled": count,
+        "skipped": {"type": "boolean", "description": "Whether the event was left out. A later one may be parked in its place."},
+        "parked": described(object(&["sequence_number"], json!({"sequence_number": count})), "The event that failed, and is now parked."),
         "reason": string(),
     });
     components.add("Retried", object(&["resolved", "handled"], retried));
@@ -147,6 +151,7 @@ fn add_projections(components: &mut Components) {
         "node": node,
         "attempted": described(count.clone(), "The number of parked events that this request tried to resolve."),
         "failed": described(count.clone(), "The number of parked events that this request failed to resolve."),
+        "skipped": described(count.clone(), "Events that were left out."),
         "handled": described(count, "Events that were applied."),
         "reason": described(nullable_string(), "The first failure's reason."),
         "next_cursor": described(nullable_string(), "Null when no parked events are left to attempt. Otherwise, send it as `cursor` to the same node."),

@@ -22,7 +22,7 @@ use super::finding::{self, Finding, unchecked};
 use super::views::{parked, stopped_rebuild};
 use super::{health, time_limit};
 use crate::api::admin::activity;
-use crate::api::admin::projections::listing;
+use crate::api::admin::projections::{listing, skip_refusal};
 use crate::api::app::App;
 
 /// The internal path that members query. No route serves it to clients.
@@ -259,7 +259,8 @@ async fn of_views(app: &App) -> Vec<Finding> {
         views.look();
         for view in views.statuses() {
             let what = format!("the view `{}`", view.name);
-            findings.extend(parked(view.name, view.dead_letters));
+            let refusal = skip_refusal(app, view.name);
+            findings.extend(parked(view.name, view.dead_letters, refusal.as_deref()));
             findings.extend(view.rebuild.as_ref().and_then(|it| of_rebuild(&what, it)));
             findings.push(match view.state {
                 Activity::Running => continue,

@@ -29,6 +29,7 @@ struct View {
     whole: bool,
     lag: Lag,
     dead_letters: u64,
+    skip_refusal: Option<String>,
     rebuild: Option<Rebuild>,
 }
 
@@ -118,12 +119,17 @@ fn of_view(view: &View) -> Vec<Finding> {
         .into_iter()
         .chain(rebuild)
         .map(|it| it.about(&view.name));
-    named.chain(parked(&view.name, view.dead_letters)).collect()
+    let parked = parked(&view.name, view.dead_letters, view.skip_refusal.as_deref());
+    named.chain(parked).collect()
 }
 
-pub(super) fn parked(name: &str, count: u64) -> Option<Finding> {
+pub(super) fn parked(name: &str, count: u64, skip_refusal: Option<&str>) -> Option<Finding> {
     let detail = format!("parked events of the view `{name}`: {count}");
-    (count > 0).then(|| finding::VIEW_DEAD_LETTERS.found(detail).about(name))
+    let mut found = finding::VIEW_DEAD_LETTERS.found(detail).about(name);
+    if let Some(refusal) = skip_refusal {
+        found.remedy = format!("`phalanx projections parked {name}` shows why. {refusal}");
+    }
+    (count > 0).then_some(found)
 }
 
 pub(super) fn stopped_rebuild(what: &str, cause: &str) -> Finding {
