@@ -64,6 +64,16 @@ export async function inBrowser(scenario) {
     if (["error", "warning"].includes(message.type()) && !tolerated.has(status)) errors.push(`${message.text()} ${message.location().url}`);
   });
   const tools = {
+    /** Runs one independent part of a scenario. If it fails, the scenario fails, but its other parts still run. */
+    async part(name, steps) {
+      try {
+        await steps();
+      } catch (error) {
+        console.error(`Failed: ${name}:`, error.message, await page.locator("main").innerText({ timeout: 1000 }).catch(() => ""));
+        errors.push(name);
+        await page.goto("about:blank");
+      }
+    },
     page,
     open: (address) => page.goto(`${base}#/${address}`),
     see: (text, within = page) => within.getByText(text).first().waitFor(),

@@ -87,18 +87,4 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await hasRows("Rows", 1);
   await see("Ada Lovelace", rows("Rows"));
   await look("view-search");
-
-  // The samples make no calls, so mock the status of a provider that is down.
-  await open("effects?state=calls");
-  await see("No calls");
-  const charge = { name: "charge", has_handler: true, breaker: "open", in_flight: 0, waiting: 3, last_error: "connection <b>refused</b>" };
-  await page.route("**/v1/calls", (route) => route.fulfill({ json: { calls: [charge], complete: true } }));
-  const reasons = [{ code: "call-waiting", detail: "the breaker of the call `<b>charge</b>` is open", remedy: "", nodes: [] }];
-  await page.route("**/v1/doctor?*", (route) => route.fulfill({ json: { findings: [], searching: false, verdict: "degraded", reasons } }));
-  await follow("Overview");
-  await see("Degraded", card("Health"));
-  await look("failing-call");
-  await follow("The breaker of the call <b>charge</b> is open.");
-  await see("breaker open", card("Calls"));
-  await look("calls");
 });

@@ -8,7 +8,7 @@ const [third, second, first] = process.argv.slice(3).map(Number);
 const { ask, command } = client();
 const leads = async (id) => (await ask("GET", "/v1/shards")).shards.filter((shard) => shard.leader === id).length;
 
-await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerating, look }) => {
+await inBrowser(async ({ page, part, open, see, card, press, follow, confirm, tolerating, look }) => {
   // A busy machine may have an election at any time.
   await tolerating([503, 504], async () => {
     await command("account/a", "OpenAccount", { owner: "Ada", currency: "EUR" });
@@ -59,6 +59,23 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await open("");
     await see("Healthy", card("Health"));
 
+    await part("a view that is paused on another node", async () => {
+      await ask("POST", "/v1/projections/accounts/pause?node=2");
+      await open("views/accounts");
+      await see("running", card("Projection on node 1"));
+      await open("");
+      await follow("Node 2: the view accounts is paused.");
+      await see("paused", card("Projection on node 2"));
+      await look("paused-elsewhere");
+
+      // The page of node 1's copy leads there too.
+      await open("views/accounts");
+      await follow("Node 2: the view accounts is paused.");
+      await press("Resume", card("Projection on node 2"));
+      await see("running", card("Projection on node 2"));
+    });
+    await open("");
+
     await press("Drain node 2");
     await press("Cancel");
     assert.equal((await ask("GET", "/v1/cluster")).members[1].role, "serving");
@@ -76,18 +93,25 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await page.getByRole("img", { name: /on node 3: leader/ }).first().waitFor();
     process.kill(third, "SIGKILL");
     await see("Node 3: seen from node 1, the member does not answer", card("Health"));
-    await see("Node 3: could not check a member", card("Health"));
     await see("moved from node 3", card("Leader changes"));
     await see("Degraded", card("Health"));
     assert.match(await page.title(), /^(Degraded|Unavailable)/);
     await see("without node 3", page.getByRole("figure", { name: "Commands" }));
     await look("killed");
 
+    await ask("PUT", "/v1/subscriptions/billing", { publication: "payments", start: "start" });
+
     // After the second kill, node 1 still believes that it leads some shards, but has no quorum.
     await until("node 1 leads something", async () => (await leads(1)) > 0);
     process.kill(second, "SIGKILL");
     await see("cannot reach a majority of the voters of the shards [0, 1, 2, 3]", card("Health"));
     assert.equal(await page.getByRole("img", { name: /on node 1: leader/ }).count(), 0);
+    await part("one reason for each cause", async () => {
+      await see("Node 2: seen from node 1, the member does not answer", card("Health"));
+      const reasons = await card("Health").getByRole("listitem").allTextContents();
+      assert.deepEqual(reasons.filter((text) => !/seen from node 1|cannot reach a majority|^Advice/.test(text)), []);
+      assert(reasons.length <= 3, reasons.join("\n"));
+    });
     await look("no-quorum");
 
     await tolerating([502], async () => {

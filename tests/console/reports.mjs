@@ -14,7 +14,7 @@ const MODULE = `
     api: 3,
     aggregates: {
       sale: {
-        initial: {},
+        initial: { shop: null, cents: 0, at: null, tags: [] },
         commands: { Sell: { schema, decide: (_, data) => [{ type: "Sold", data }] } },
         events: { Sold: { schema, evolve: (_, data) => data } },
       },
@@ -134,7 +134,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
   await command("sale/broken", "Sell", { cents: 1 });
   await until("a dead letter", async () => (await ask("GET", "/v1/views/sales?group[select]=count")).lag.dead_letters);
   await open("views/sales?group[by]=shop");
-  await see("The view has 1 parked event, so these figures are missing some events.");
+  await see("the view has parked the events of 1 aggregate");
   await download();
   await see("but may be incomplete");
 

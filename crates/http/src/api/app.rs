@@ -253,7 +253,7 @@ impl App {
         }
         let openapi = openapi::document(&types, &views, &self.callers, &self.public_url);
         let documents = Documents {
-            types: types::render_all(&types, self.router.layout()).into(),
+            types: types::render_all(&types, self.router.layout(), revision).into(),
             openapi: openapi.to_string().into(),
         };
         *self.documents.lock() = Some((revision, documents.clone()));

@@ -66,6 +66,7 @@ const FILES: &[(&str, &str)] = embed![
     "views/doctor.js",
     "views/erasure.js",
     "views/events.js",
+    "views/filters.js",
     "views/modules.js",
     "views/overview.js",
     "views/parked.js",

@@ -24,8 +24,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .shared_body()
             .reply_schema(
                 200,
-                "The `types` and `transactions` with their JSON Schemas. Also includes the number of `shards` and any \
-                 `boundaries`.",
+                "The `types` and `transactions` with their JSON Schemas. Also includes the number of `shards`, any \
+                 `boundaries` and, once there are modules, a `module_revision` that each deployment changes.",
                 any_object(),
             )
             .problems(&[400]),
@@ -88,7 +88,7 @@ async fn event_schema(
 }
 
 /// Renders `/v1/types`.
-pub(crate) fn render_all(registry: &TypeRegistry, layout: &Layout) -> String {
+pub(crate) fn render_all(registry: &TypeRegistry, layout: &Layout, revision: u64) -> String {
     let types: Vec<Value> = registry.iter().map(|it| describe(registry, it)).collect();
     let transactions = registry.transactions().map(|transaction| {
         json!({
@@ -102,6 +102,9 @@ pub(crate) fn render_all(registry: &TypeRegistry, layout: &Layout) -> String {
     let mut all = json!({"types": types, "transactions": transactions, "shards": layout.shards()});
     if layout.has_boundaries() {
         all["boundaries"] = json!(layout.boundaries());
+    }
+    if revision > 0 {
+        all["module_revision"] = revision.into();
     }
     all.to_string()
 }

@@ -30,8 +30,10 @@ export function isLed(shard, members) {
 }
 
 /** The page on which an operator deals with a reason. @param {Finding} reason */
-function linkTo({ code, name }) {
+function linkTo({ code, name, nodes }) {
   const [area] = code.split("-");
+  // With SQLite, each node has its own copy of a view.
+  if (name && area === "view" && nodes.length && !nodes.includes(Number(session.node))) return href(["views", name, `node-${nodes[0]}`]);
   if (name) return href([area === "sink" ? "subscriptions" : `${area}s`, name]);
   if (code === "effects-parked") return href(["effects"], { state: "parked" });
   if (area === "call") return href(["effects"], { state: "calls" });
@@ -42,6 +44,12 @@ function linkTo({ code, name }) {
 function present(reason) {
   const text = `${reason.nodes.length ? `Node ${reason.nodes.join(", ")}: ` : ""}${reason.detail.replaceAll("`", "")}.`;
   return { text: text.charAt(0).toUpperCase() + text.slice(1), link: linkTo(reason) };
+}
+
+/** The verdict's reasons in the copies of a view on other nodes than `node`. @param {string} view @param {number} node */
+export function reasonsElsewhere(view, node) {
+  const reasons = monitor.status.health?.reasons ?? [];
+  return reasons.filter(({ code, name, nodes }) => code.startsWith("view-") && name === view && !nodes.includes(node)).map(present);
 }
 
 /** What the node's readiness alone tells, when the doctor gives no verdict. @param {string} why @returns {Summary & {reasons: Reason[]}} */

@@ -24,6 +24,8 @@ export const session = {
   types: [],
   /** @type {Variant[]} */
   transactions: [],
+  /** Changes with each deployment, which may give the same events other states. */
+  revision: 0,
   /** @type {OpenApi} */
   api: { paths: {}, components: { schemas: {} } },
 };
@@ -55,8 +57,9 @@ export function recordColumns(view, columns) {
 /** Reloads the types and OpenAPI document if a deployment may have changed them. Returns whether they changed. */
 export async function refresh() {
   // A node without the role `gateway` refuses `/v1/types`; treat that as an empty list.
-  /** @type {{types: AggregateType[], transactions?: Variant[]}} */
-  const { types, transactions = [] } = await call("/v1/types").catch((error) => (error.problem?.role ? { types: [] } : Promise.reject(error)));
+  /** @type {{types: AggregateType[], transactions?: Variant[], module_revision?: number}} */
+  const { types, transactions = [], module_revision: revision = 0 } = await call("/v1/types").catch((error) => (error.problem?.role ? { types: [] } : Promise.reject(error)));
+  session.revision = revision;
   const current = stringify([types, [...changedViews]]);
   if (current === fingerprint) return false;
   /** @type {OpenApi} */

@@ -73,7 +73,7 @@ function diagram(links, chosen) {
 function stepRow({ aggregate, event, step }) {
   if (event) return [time(event.time), aggregateLink(aggregate, Number(event.sequence)), event.command, event.type, inline(event.data)];
   return [time(step.time), aggregateLink(aggregate), step.command,
-    [badge(TONES[step.state], outcomeOf(step)), h("div", { class: "reason" }, step.reason)], inline(step.body)];
+    [badge(TONES[step.state], outcomeOf(step)), step.reason !== step.rejection && h("div", { class: "reason" }, step.reason)], inline(step.body)];
 }
 
 /** @param {AggregatePage} page */

@@ -21,6 +21,14 @@ const PAGE_SIZE = 50;
 const MAX_SCHEDULES = 200;
 const SCHEDULE = "_schedule/";
 
+/** Retries one or all parked effects, and throws if one is parked again. @param {string} target @param {string} subject */
+async function retry(target, subject) {
+  /** @type {{count?: number, reason?: string}} */
+  const answer = await post(target);
+  if (answer.reason) throw new Error(`${subject} failed again, and is parked: ${answer.reason}`);
+  return answer;
+}
+
 /** @param {Effect} effect */
 function buttons({ id, command, target }) {
   const text = `${command} will never be sent to ${target}, and any saga waiting for it will get no reply.`;
@@ -30,22 +38,18 @@ function buttons({ id, command, target }) {
     return rejection ? `${command} is rejected as ${rejection}.` : `${command} was not rejected, because ${target} had already accepted it.`;
   };
   return h("div", { class: "actions end" },
-    action("Retry", () => post(path`/v1/effects/${id}/retry`).then(() => `${command} is attempted again.`)),
+    action("Retry", () => retry(path`/v1/effects/${id}/retry`, command).then(() => `${command} is attempted again.`)),
     action("Reject", reject, { ask: { title: "Reject this effect?", text: compensates, verb: "Reject" } }),
     action("Skip", () => post(path`/v1/effects/${id}/discard`).then(() => `${command} is skipped.`),
       { ask: { title: "Skip this effect?", text, verb: "Skip" } }));
 }
 
 function buttonsForAll() {
-  const resolve = (/** @type {string} */ verb, /** @type {string} */ done) => async () => {
-    /** @type {{count: number}} */
-    const answer = await post(`/v1/effects/${verb}`);
-    return `${count(answer.count, "effect")} ${done}.`;
-  };
+  const report = (/** @type {string} */ done) => (/** @type {{count?: number}} */ answer) => `${count(answer.count ?? 0, "effect")} ${done}.`;
   const text = "None of the parked effects will be sent, including those that are only queued behind another parked effect. Sagas waiting for them will get no reply.";
   return [
-    action("Retry all", resolve("retry", "attempted again")),
-    action("Skip all", resolve("discard", "skipped"), { ask: { title: "Skip all parked effects?", text, verb: "Skip all" } }),
+    action("Retry all", () => retry("/v1/effects/retry", "At least one effect").then(report("attempted again"))),
+    action("Skip all", () => post("/v1/effects/discard").then(report("skipped")), { ask: { title: "Skip all parked effects?", text, verb: "Skip all" } }),
   ];
 }
 

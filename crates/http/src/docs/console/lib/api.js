@@ -19,6 +19,11 @@ export class ApiError extends Error {
   }
 }
 
+/** @param {unknown} error */
+export function isErased(error) {
+  return error instanceof ApiError && error.problem.code === "aggregate-erased";
+}
+
 /** Fires `unauthenticated` when the node refuses the token. */
 export const authentication = new EventTarget();
 

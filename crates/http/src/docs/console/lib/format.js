@@ -59,6 +59,11 @@ export function zoned(time) {
   return `${date.toLocaleString("sv")} ${zone(date)}`;
 }
 
+/** RFC 3339 in the browser's zone, such as "2026-11-01T00:00:00+01:00". @param {Date} date */
+export function timestamp(date) {
+  return date.toLocaleString("sv").replace(" ", "T") + (zone(date).slice("UTC".length) || "Z");
+}
+
 /** "in 2 h" or "5 s ago". @param {string} time RFC 3339 */
 export function relative(time) {
   const seconds = Math.round((Date.parse(time) - Date.now()) / 1000);

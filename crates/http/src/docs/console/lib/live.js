@@ -1,6 +1,8 @@
 // Keeps parts of a page up to date by polling.
 
+import { isErased } from "./api.js";
 import { h, patch } from "./dom.js";
+import { closeRaw } from "./raw.js";
 import { failure } from "./widgets.js";
 
 /** @import { Child } from "./dom.js" */
@@ -56,7 +58,8 @@ export function poll(signal, work, intervalMs = POLL_INTERVAL_MS) {
 }
 
 /**
- * An element that shows what `draw` returns. After a failure the last content stays, dimmed, below the error.
+ * An element that shows what `draw` returns. After a failure the last content stays, dimmed, below the error, unless it
+ * has been erased.
  * @param {AbortSignal} signal @param {() => Promise<Child>} draw @param {number} [intervalMs]
  */
 export function live(signal, draw, intervalMs) {
@@ -69,6 +72,10 @@ export function live(signal, draw, intervalMs) {
       content.classList.remove("stale");
     } catch (cause) {
       patch(error, failure(cause));
+      if (isErased(cause)) {
+        patch(content);
+        closeRaw();
+      }
       content.querySelector(".loading")?.remove();
       content.classList.add("stale");
     }

@@ -34,13 +34,13 @@
  *
  * @typedef {{percent: number, events_left: number, seconds_left: number | null, failure?: string}} Rebuild
  * @typedef {{name: string, description: string, state: string, whole?: boolean, lag: Lag, events_per_second: number, dead_letters: number,
- *   rebuild: Rebuild | null, kept_rows?: boolean, store?: string, moving_to?: string,
+ *   rebuild: Rebuild | null, kept_rows?: boolean, skip_refusal?: string, store?: string, moving_to?: string,
  *   shards: {shard: number, committed: number, failure?: string, node?: number | null}[]}} Projection
  * @typedef {{name?: string, standing: {state: string, reason?: string}}} ViewStore
  * @typedef {{store: ViewStore | null, stores?: ViewStore[], projections: Projection[], unavailable?: {name: string, reason: string}[]}} Projections
  * @typedef {{id: number | string, aggregate_type: string, aggregate_id: string, sequence_number: number,
  *   event_type: string | null, reason: string, attempts: number, parked_at: string, state?: string, provisional?: boolean}} DeadLetter
- * @typedef {{node: number, attempted: number, failed: number, reason: string | null, next_cursor: string | null}} RetriedAll
+ * @typedef {{node: number, attempted: number, failed: number, skipped?: number, reason: string | null, next_cursor: string | null}} RetriedAll
  *
  * @typedef {{name: string, publication: string, sink: string | null, state: string, paused_reason: string | null, lag: Lag,
  *   parked: number, breaker: string, last_error: string | null, unavailable_shards: number[]}} Subscription

@@ -2,10 +2,14 @@
 
 import { ApiError, describe } from "./api.js";
 import { h } from "./dom.js";
-import { clock, relative, zoned } from "./format.js";
+import { clock, count, relative, zoned } from "./format.js";
+import { inline } from "./values.js";
 
 /** @import { Child, Children } from "./dom.js" */
-/** @import { Tone } from "./types.js" */
+/** @import { Lag, Tone } from "./types.js" */
+
+/** The members of every problem. The others of a rejection are its fields. */
+const PROBLEM_MEMBERS = new Set(["type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection"]);
 
 /** @param {Child} title @param {Child} [subtitle] @param {Children} actions */
 export function heading(title, subtitle, ...actions) {
@@ -37,8 +41,22 @@ export function notice(tone, ...content) {
 
 /** @param {unknown} error */
 export function failure(error) {
-  const code = error instanceof ApiError && (error.problem.rejection ?? error.problem.code);
-  return notice("bad", describe(error), typeof code === "string" && [" ", h("code", {}, code)]);
+  const problem = error instanceof ApiError ? error.problem : {};
+  const code = problem.rejection ?? problem.code;
+  const fields = Object.entries(problem).filter(([name]) => problem.code === "command-rejected" && !PROBLEM_MEMBERS.has(name));
+  // A rejection without a text of its own has its code as the detail.
+  return notice("bad", code && problem.detail === code ? `${problem.title}:` : describe(error),
+    typeof code === "string" && [" ", h("code", {}, code)], inline(Object.fromEntries(fields)));
+}
+
+/** Warns if parked events are missing from a view's answer. @param {Lag} lag */
+export function parkedNotice({ dead_letters: parked = 0 }) {
+  return parked > 0 && notice("warn", `This result may be wrong or incomplete, because the view has parked the events of ${count(parked, "aggregate")}.`);
+}
+
+/** Renders text between backticks as code. @param {string} text */
+export function prose(text) {
+  return text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
 }
 
 /** @param {string} title @param {Child} [hint] */

@@ -9,7 +9,7 @@ import { isObject, stringify } from "../lib/json.js";
 import { live } from "../lib/live.js";
 import { rawButton } from "../lib/raw.js";
 import { scalar } from "../lib/values.js";
-import { empty, field, form, notice, select, table } from "../lib/widgets.js";
+import { empty, field, form, notice, parkedNotice, select, table } from "../lib/widgets.js";
 import { bars, columns } from "./bars.js";
 
 /** @import { Json, JsonObject, Lag, Page } from "../lib/types.js" */
@@ -39,6 +39,11 @@ export function isGrouped(query) {
 /** @param {URLSearchParams} query */
 function groupingOf(query) {
   return { keys: query.get("group[by]")?.split(",") ?? [], measures: query.get("group[select]")?.split(",") ?? ["count"] };
+}
+
+/** The zone of the result's time buckets; null if it has none. @param {URLSearchParams} query */
+function zoneOf(query) {
+  return groupingOf(query).keys.some(bucketOf) ? (query.get("group[zone]") ?? "UTC") : null;
 }
 
 /** @param {string} key Such as `paid_at:day`. */
@@ -72,7 +77,7 @@ function groupForm(view, query) {
   const [first, second] = [select(keys, chosen.keys[0]), select(keys, chosen.keys[1])];
   const measure = select(offered.measures.map((one) => [one, measureName(one)]), chosen.measures[0]);
   const order = select([["", "by group"], ["-", "largest first"]], query.get("sort")?.[0]);
-  const zone = h("input", { value: query.get("group[zone]") ?? Intl.DateTimeFormat().resolvedOptions().timeZone, autocomplete: "off" });
+  const zone = h("input", { value: zoneOf(query) ?? Intl.DateTimeFormat().resolvedOptions().timeZone, autocomplete: "off" });
   const condition = query.get("group[having]") ?? "";
   const having = h("input", { value: condition, placeholder: "count:gte:2", autocomplete: "off" });
   const submit = () => {
@@ -159,10 +164,9 @@ export function groupsOf(view, { query, signal }) {
     /** @type {{groups: Group[], truncated: boolean, lag: Lag}} */
     const found = await call(`${path`/v1/views/${view}`}?${request}`);
     const { groups } = found;
-    const setAside = found.lag.dead_letters ?? 0;
-    const incomplete = setAside > 0 && notice("warn", `The view has ${count(setAside, "parked event")}, so these figures are missing some events.`);
+    const incomplete = parkedNotice(found.lag);
     if (!groups.length) return [incomplete, empty(query.has("group[having]") ? "No groups" : "No rows")];
-    const zone = keys.some(bucketOf) && ` in ${query.get("group[zone]") ?? "UTC"}`;
+    const zone = zoneOf(query) && ` in ${zoneOf(query)}`;
     return [
       incomplete,
       found.truncated && notice("warn", `The result is cut off after ${count(groups.length, "group")}. Add a filter, or group by fewer columns or a longer period.`),

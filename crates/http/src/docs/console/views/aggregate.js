@@ -2,10 +2,10 @@
 
 import { href } from "../app/router.js";
 import { may } from "../app/session.js";
-import { ApiError, call, path } from "../lib/api.js";
+import { ApiError, call, isErased, path } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { live } from "../lib/live.js";
-import { rawButton } from "../lib/raw.js";
+import { closeRaw, rawButton } from "../lib/raw.js";
 import { follow } from "../lib/stream.js";
 import { fields } from "../lib/values.js";
 import { card, empty, failure, heading, pager, tabs } from "../lib/widgets.js";
@@ -32,7 +32,10 @@ function stateCard({ target, signal }) {
     onMessage: (/** @type {{sequence_number: number, state: Json}} */ now) =>
       patch(content, fields(now.state), h("div", { class: "heading" }, h("small", {}, `After event ${now.sequence_number}`), rawButton("the state", now.state))),
     onStatus: (error) => {
-      if (error instanceof ApiError && error.status === 410) patch(content);
+      if (isErased(error)) {
+        patch(content);
+        closeRaw();
+      }
       patch(status, error instanceof ApiError && error.status === 404 ? empty("This aggregate does not exist yet") : error !== null && failure(error));
     },
   });

@@ -5,7 +5,7 @@ import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { clock } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, card, empty, heading, table } from "../lib/widgets.js";
+import { badge, card, empty, heading, prose, table } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/types.js" */
 /** @typedef {{code: string, detail: string, remedy: string, nodes: number[], name?: string}} Finding */
@@ -14,11 +14,6 @@ import { badge, card, empty, heading, table } from "../lib/widgets.js";
 
 // Refresh rarely, because a check may scan every unique-value claim.
 const REFRESH_MS = 600_000;
-
-/** Renders text between backticks as code. @param {string} text */
-function prose(text) {
-  return text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
-}
 
 /** @param {Finding[]} findings */
 function list(findings) {

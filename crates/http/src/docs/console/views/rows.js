@@ -1,6 +1,6 @@
-// A view's rows, with search, filters, sorting and paging. The URL holds the query in the API's syntax.
+// A view's rows, with sorting and paging. The URL holds the query in the API's syntax.
 
-import { go, href, withQuery } from "../app/router.js";
+import { current, href, withQuery } from "../app/router.js";
 import { aggregateLink, recordColumns, session, typeNamed } from "../app/session.js";
 import { call, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -8,17 +8,15 @@ import { count, lag } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { rawButton } from "../lib/raw.js";
 import { scalar } from "../lib/values.js";
-import { card, empty, field, form, pager, select, table, tabs } from "../lib/widgets.js";
+import { card, empty, pager, parkedNotice, table, tabs } from "../lib/widgets.js";
 import { downloadButton } from "../reports/download.js";
 import { groupsOf, isGrouped } from "../reports/groups.js";
+import { activeFilters, filters, isLinkFilter, parametersOf, searchForm } from "./filters.js";
 
 /** @import { Json, JsonObject, Lag, Page } from "../lib/types.js" */
 
 const PAGE_SIZE = "25";
 const REFRESH_MS = 5000;
-/** @type {[suffix: string, text: string][]} */
-const OPERATORS = [["", "="], ["[ne]", "≠"], ["[gt]", ">"], ["[gte]", "≥"], ["[lt]", "<"], ["[lte]", "≤"], ["[in]", "one of"], ["[is]", "is"],
-  ["[prefix]", "begins with"], ["[has]", "has"], ["[lacks]", "lacks"], ["[search]", "has the words"], ["[match]", "matches"]];
 
 /**
  * Guesses which columns hold aggregate ids, and maps each to its aggregate type. For a type `account`, that is the
@@ -37,57 +35,6 @@ function linkedColumns(view, columns) {
   return linked;
 }
 
-/** The query parameters that a view takes. @param {string} view */
-function parametersOf(view) {
-  return new Set(session.api.paths[`/v1/views/${view}`]?.get?.parameters?.flatMap(({ name }) => name ?? []));
-}
-
-/** Whether a filter is on a linked view's column. Only grouped queries accept such filters. @param {string} name */
-function isLinkFilter(name) {
-  return name.replace(/^and\d+\./, "").includes(".");
-}
-
-/** A field for each searchable column. @param {string} view @param {URLSearchParams} query */
-function searchForm(view, query) {
-  const inputs = [...parametersOf(view)].filter((name) => name.endsWith("[search]") && !isLinkFilter(name)).map((name) =>
-    ({ name, input: h("input", { type: "search", value: query.get(name), placeholder: "Whole words, case-insensitive" }) }));
-  const submit = () => go(withQuery({ ...Object.fromEntries(inputs.map(({ name, input }) => [name, input.value.trim()])), cursor: null }));
-  return inputs.length > 0 && form("toolbar", submit,
-    inputs.map(({ name, input }) => field(`Search ${name.replace("[search]", "")}`, input)), h("button", {}, "Search"));
-}
-
-/** @param {URLSearchParams} query */
-function activeFilters(query) {
-  return [...query].filter(([name]) => !["sort", "cursor", "limit"].includes(name) && !name.startsWith("group["));
-}
-
-/** @param {string} view @param {URLSearchParams} query */
-function filters(view, query) {
-  const parameters = parametersOf(view);
-  const operatorsOf = (/** @type {string} */ name) => OPERATORS.filter(([suffix]) => parameters.has(name + suffix));
-  const columns = Object.keys(session.api.components.schemas[`${view}.Row`]?.properties ?? {}).filter((name) => operatorsOf(name).length > 0);
-  const linked = isGrouped(query) ? [...parameters].filter(isLinkFilter).map((name) => name.replace(/\[.*/, "")) : [];
-  const column = select([...columns, ...new Set(linked)], "id");
-  const [operator, value] = [select(operatorsOf(column.value)), h("input", { autocomplete: "off" })];
-  column.addEventListener("change", () => {
-    operator.replaceChildren(...select(operatorsOf(column.value), operator.value).children);
-    operator.dispatchEvent(new Event("change"));
-  });
-  operator.addEventListener("change", () => {
-    value.placeholder = { "[in]": "a,b,c", "[is]": "null or notnull" }[operator.value] ?? "";
-  });
-  const add = () => go(withQuery({ [column.value + operator.value]: value.value.trim(), cursor: null }));
-  const active = activeFilters(query);
-  return [
-    form("toolbar", add, field("Column", column), field("Operator", operator), field("Value", value), h("button", {}, "Filter")),
-    active.length > 0 && h("div", { class: "chips" }, active.map(([name, text]) => {
-      const [, subject, suffix = ""] = /^([^[]*)(.*)$/s.exec(name) ?? [];
-      const label = `${subject} ${OPERATORS.find(([known]) => known === suffix)?.[1] ?? suffix} ${text}`;
-      return h("a", { class: "chip", href: withQuery({ [name]: null, cursor: null }), "aria-label": `Remove the filter ${label}` }, `${label} ×`);
-    })),
-  ];
-}
-
 /** @param {string} view @param {Page} page */
 function rowsOf(view, { query, signal }) {
   const request = new URLSearchParams(query);
@@ -98,19 +45,20 @@ function rowsOf(view, { query, signal }) {
   const header = (/** @type {string} */ column) => h("a", { href: withQuery({ sort: sort === column ? `-${column}` : column, cursor: null }) },
     column, sort === column && " ↑", sort === `-${column}` && " ↓");
   const rows = live(signal, async () => {
-    /** @type {{rows: JsonObject[], next_cursor: string | null, lag: Lag, total?: number, total_capped?: boolean}} */
+    /** @type {{rows: JsonObject[], next_cursor: string | null, lag: Lag, total?: number | null, total_capped?: boolean}} */
     const found = await call(`${path`/v1/views/${view}`}?${request}`);
     const columns = Object.keys(found.rows[0] ?? {});
-    if (!columns.length) return empty("No rows", query.size > 0 && h("a", { href: href(["views", view]) }, "Clear the filters"));
+    if (!columns.length) return [parkedNotice(found.lag), empty("No rows", query.size > 0 && h("a", { href: href(current().segments) }, "Clear the filters"))];
     recordColumns(view, columns);
     const linked = linkedColumns(view, columns);
     const cell = (/** @type {string} */ column, /** @type {Json | undefined} */ value) =>
       (linked.has(column) && typeof value === "string" ? aggregateLink(`${linked.get(column)}/${value}`, undefined, value) : scalar(value, column));
     return [
+      parkedNotice(found.lag),
       table(columns.map(header), found.rows.map((row) => columns.map((column) => cell(column, row[column])))),
       h("div", { class: "heading" },
         h("div", { class: "actions" }, rawButton("these rows", found),
-          h("small", {}, found.total !== undefined && `${found.total_capped ? "Over " : ""}${count(found.total, "row")} · `, `Lag: ${lag(found.lag)}`)),
+          h("small", {}, typeof found.total === "number" && `${found.total_capped ? "Over " : ""}${count(found.total, "row")} · `, `Lag: ${lag(found.lag)}`)),
         pager(["First page", query.has("cursor") && withQuery({ cursor: null })], ["Next page", found.next_cursor && withQuery({ cursor: found.next_cursor })])),
     ];
   }, REFRESH_MS);
@@ -121,9 +69,9 @@ function rowsOf(view, { query, signal }) {
 export function rowsCard(view, page) {
   const { query, signal } = page;
   const grouped = isGrouped(query);
-  const groups = href(["views", view], new URLSearchParams([...activeFilters(query), ["group[select]", "count"]]));
-  const list = href(["views", view], new URLSearchParams(activeFilters(query).filter(([name]) => !isLinkFilter(name))));
-  return card("Rows", downloadButton(view, query, signal), searchForm(view, query), filters(view, query),
+  const groups = href(current().segments, new URLSearchParams([...activeFilters(query), ["group[select]", "count"]]));
+  const list = href(current().segments, new URLSearchParams(activeFilters(query).filter(([name]) => !isLinkFilter(name))));
+  return card("Rows", downloadButton(view, query, signal), searchForm(view, query), filters(view, page),
     tabs([["List", list, !grouped], ["Groups", groups, grouped]]),
     grouped ? groupsOf(view, page) : rowsOf(view, page));
 }

@@ -1,9 +1,10 @@
 // An aggregate's events with what each changed, and a slider that shows the state at any of them.
 
 import { href, remember } from "../app/router.js";
-import { aggregateLink, may } from "../app/session.js";
-import { ApiError, call } from "../lib/api.js";
+import { aggregateLink, may, session } from "../app/session.js";
+import { ApiError, call, isErased } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
+import { stringify } from "../lib/json.js";
 import { live } from "../lib/live.js";
 import { rawButton } from "../lib/raw.js";
 import { difference, fields, inline } from "../lib/values.js";
@@ -28,7 +29,7 @@ export async function lastSequence({ target }) {
   }
 }
 
-/** Past states by sequence number. They never change, so each is read once. */
+/** Past states by sequence number. Only other code changes them, so each is read once. */
 class States {
   /** @type {Map<number, Json>} */
   known = new Map();
@@ -48,6 +49,9 @@ class States {
     try {
       /** @type {{from: {state: Json}, to: {state: Json}}} */
       const both = await call(`${this.target}/diff?from=${from}&to=${sequence}`);
+      // States of two versions of the code would show changes that never happened.
+      const isOtherCode = (/** @type {number} */ at, /** @type {Json} */ state) => this.known.has(at) && stringify(this.known.get(at)) !== stringify(state);
+      if (isOtherCode(from, both.from.state) || isOtherCode(sequence, both.to.state)) this.known.clear();
       this.known.set(from, both.from.state).set(sequence, both.to.state);
     } catch (error) {
       // Record the error instead of throwing it, so that the events are shown even if their states cannot be computed.
@@ -86,6 +90,7 @@ export function timelineTab(page) {
   /** @type {CloudEvent[]} */
   let events = [];
   let lastRead = 0;
+  let { revision } = session;
 
   const slider = h("input", { type: "range", min: 1, "aria-label": "Sequence number" });
   const [caption, state] = [h("span", { class: "actions" }), h("div")];
@@ -93,7 +98,23 @@ export function timelineTab(page) {
   panel.classList.add("sticky");
   panel.hidden = true;
 
-  const timeline = live(signal, async () => {
+  const forget = () => {
+    states.known.clear();
+    [events, top, revision] = [[], 0, session.revision];
+  };
+  const timeline = live(signal, () => draw().catch((error) => {
+    // A node that did not answer may return with other code.
+    forget();
+    if (isErased(error)) {
+      patch(state);
+      patch(caption);
+      panel.hidden = true;
+    }
+    throw error;
+  }));
+
+  async function draw() {
+    if (revision !== session.revision) forget();
     if (!last || Date.now() - lastRead > 1000) {
       last = await lastSequence(page);
       lastRead = Date.now();
@@ -122,7 +143,7 @@ export function timelineTab(page) {
       h("ol", { class: "timeline" }, events.map((event) => entry(page, event, states, Number(event.sequence) === at, choose))),
       h("div", { class: "pager" }, top < last && step("Newer", top + 1), top > PAGE_SIZE && step("Older", top - PAGE_SIZE)),
     ];
-  });
+  }
 
   /** @param {number} at */
   function showState(at) {

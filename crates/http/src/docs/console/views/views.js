@@ -1,5 +1,6 @@
 // The list of views, and each projection's status and operations.
 
+import { reasonsElsewhere } from "../app/health.js";
 import { href } from "../app/router.js";
 import { may, session, viewNames } from "../app/session.js";
 import { call, path, post } from "../lib/api.js";
@@ -64,24 +65,27 @@ async function list() {
 
 /** @param {string} target The path of the projection. @param {number} node @param {string} verb */
 async function attemptAll(target, node, verb) {
-  let [attempted, failed, reason, cursor] = [0, 0, "", ""];
+  let [attempted, failed, skipped, reason, cursor] = [0, 0, 0, "", ""];
   do {
     /** @type {RetriedAll} */
     const part = await post(`${target}/dead-letters/${verb}?node=${node}${cursor && path`&cursor=${cursor}`}`);
     attempted += part.attempted;
     failed += part.failed;
+    skipped += part.skipped ?? 0;
     reason ||= part.reason ?? "";
     cursor = part.next_cursor ?? "";
   } while (cursor);
+  if (skipped && failed) throw new Error(`Skipped ${count(skipped, "event")}, which leaves ${count(failed, "parked event")}: ${reason}`);
+  if (skipped) return `Skipped ${count(skipped, "event")}.`;
   if (failed) throw new Error(`${failed} of ${count(attempted, "parked event")} failed again: ${reason}`);
   return `${count(attempted, "parked event")} resolved.`;
 }
 
-/** @param {string} name */
-async function operations(name) {
+/** @param {string} name @param {string | undefined} chosen The node that the address names. */
+async function operations(name, chosen) {
   const target = path`/v1/projections/${name}`;
   /** @type {Projection & {node: number}} */
-  const projection = await call(target);
+  const projection = await call(chosen ? target + path`?node=${chosen}` : target);
   /** @type {{dead_letters: DeadLetter[]}} */
   const letters = projection.dead_letters ? await call(`${target}/dead-letters?node=${projection.node}`) : { dead_letters: [] };
   const { state, rebuild, shards, node } = projection;
@@ -89,6 +93,7 @@ async function operations(name) {
   const text = "All events are read again. Queries use the current rows until the new ones are complete.";
   const failures = new Set([rebuild?.failure, ...shards.map((shard) => shard.failure)].filter(Boolean));
   return [
+    reasonsElsewhere(name, node).map((reason) => notice("warn", h("a", { href: reason.link }, reason.text))),
     card(`Projection on node ${node}`, [
       state === "paused" ? action("Resume", order("resume", "is running")) : action("Pause", order("pause", "is paused")),
       !rebuild && action("Rebuild", order("rebuild", "is being rebuilt"), { ask: { title: `Rebuild ${name}?`, text, verb: "Rebuild" } }),
@@ -99,18 +104,18 @@ async function operations(name) {
       h("small", {}, `${count(rebuild.events_left, "event")} left`, rebuild.seconds_left !== null && `, about ${duration(rebuild.seconds_left)}`)),
     projection.kept_rows && notice("warn", "A deployment has kept rows that earlier code wrote. They may differ from a replay until the view is rebuilt."),
     [...failures].map((reason) => notice("bad", reason))),
-    parkedCard("Parked events", target, letters.dead_letters, projection.dead_letters, (verb) => attemptAll(target, node, verb), node),
+    parkedCard("Parked events", target, letters.dead_letters, projection.dead_letters, (verb) => attemptAll(target, node, verb), projection),
   ];
 }
 
 /** @param {Page} page */
 export function viewsView(page) {
-  const [name] = page.path;
+  const [name, node] = page.path;
   if (!name) return [heading("Views", "Read models that follow the events."), card("All views", null, live(page.signal, list).element)];
   if (!viewNames().includes(name)) return empty(`There is no view “${name}”`, "If it exists, your roles do not give you access to it.");
   return [
     heading([h("a", { href: href(["views"]) }, "Views"), " / ", name], description(name)),
-    may("operate") && live(page.signal, () => operations(name)).element,
+    may("operate") && live(page.signal, () => operations(name, node?.replace("node-", ""))).element,
     may("view", name) && rowsCard(name, page),
   ];
 }

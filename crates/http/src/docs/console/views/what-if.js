@@ -1,14 +1,17 @@
 // Replays an aggregate with events that did not happen, and shows both outcomes. Nothing is stored.
 
 import { remember } from "../app/router.js";
-import { call, post } from "../lib/api.js";
+import { session } from "../app/session.js";
+import { ApiError, call, post } from "../lib/api.js";
 import { h, patch, replace } from "../lib/dom.js";
 import { schemaFields } from "../lib/form.js";
 import { pair, parse, stringify } from "../lib/json.js";
-import { coalesce } from "../lib/live.js";
+import { coalesce, live } from "../lib/live.js";
 import { delta, inline, scalar } from "../lib/values.js";
 import { card, empty, failure, field, form, select, table, time } from "../lib/widgets.js";
+import { lastSequence } from "./timeline.js";
 
+/** @import { Child } from "../lib/dom.js" */
 /** @import { CloudEvent, Json } from "../lib/types.js" */
 /** @import { AggregatePage } from "./aggregate.js" */
 /** @typedef {{after_sequence: number, type: string, data: Json}} Insertion */
@@ -36,6 +39,19 @@ function comparison({ actual, hypothetical }) {
   ];
 }
 
+/** Asks the node, and returns a function that draws its answer or refusal. @param {string} target @param {Insertion[]} inserted @returns {Promise<() => Child>} */
+async function replay(target, inserted) {
+  if (!inserted.length) return () => empty("Nothing inserted yet", "Insert an event into the past to see what the state would be today.");
+  try {
+    /** @type {{actual: Json, hypothetical: Json}} */
+    const outcomes = await post(`${target}/what-if`, { insert: inserted });
+    return () => comparison(outcomes);
+  } catch (cause) {
+    if (!(cause instanceof ApiError) || cause.status === 0 || cause.problem.retryable) throw cause;
+    return () => failure(cause);
+  }
+}
+
 /** The events around the place of insertion, oldest first. @param {CloudEvent[]} events @param {number} chosen @param {(sequence: number) => void} choose */
 function recorded(events, chosen, choose) {
   return h("ol", { class: "timeline" }, events.map((event) => {
@@ -48,12 +64,12 @@ function recorded(events, chosen, choose) {
 }
 
 /** @param {AggregatePage} page */
-export function whatIfTab({ type, target, query, signal }) {
+export function whatIfTab(page) {
+  const { type, target, query, signal } = page;
   const inserted = insertions(query.get("insert"));
-  const [list, outcome, data, error] = [h("ul", { class: "plain" }), h("div", { class: "stack" }), h("div"), h("div")];
+  const [list, data, error] = [h("ul", { class: "plain" }), h("div"), h("div")];
 
-  const compare = coalesce(async () => {
-    if (signal.aborted) return;
+  const compare = () => {
     remember({ insert: inserted.length ? stringify(inserted) : null });
     replace(list, inserted.map((one, index) => {
       const remove = h("button", {}, "Remove");
@@ -63,13 +79,8 @@ export function whatIfTab({ type, target, query, signal }) {
       };
       return h("li", { class: "insertion" }, h("div", {}, h("strong", {}, one.type), ` after event ${one.after_sequence}`, inline(one.data)), remove);
     }));
-    if (!inserted.length) return replace(outcome, empty("Nothing inserted yet", "Insert an event into the past to see what the state would be today."));
-    try {
-      replace(outcome, comparison(await post(`${target}/what-if`, { insert: inserted })));
-    } catch (cause) {
-      replace(outcome, failure(cause));
-    }
-  });
+    outcome.refresh();
+  };
 
   // Default to the second event type, since the first usually creates the aggregate.
   const kind = select(type.events.map(({ name }) => name), inserted.at(-1)?.type ?? type.events[1]?.name);
@@ -105,12 +116,27 @@ export function whatIfTab({ type, target, query, signal }) {
   };
   kind.addEventListener("change", showFields);
   after.addEventListener("input", showNeighbour);
+
+  /** The last answer, and what it depends on. A replay is expensive, so it is repeated only when that changes. */
+  let answer = { basis: "", draw: () => /** @type {Child} */ (null) };
+  const outcome = live(signal, async () => {
+    const last = await lastSequence(page).catch((cause) => {
+      replace(history);
+      answer.basis = "";
+      throw cause;
+    });
+    const basis = stringify([last, session.revision, inserted]);
+    if (basis !== answer.basis) {
+      showNeighbour();
+      answer = { basis, draw: await replay(target, inserted) };
+    }
+    return answer.draw();
+  });
   showFields();
-  showNeighbour();
   compare();
   const place = field("After event", after);
   place.append(neighbour);
   return h("div", { class: "columns reversed" },
     card("Insert an event", null, form("stack", insert, field("Event", kind), place, data, h("div", {}, button), error)),
-    h("div", { class: "stack" }, card("Outcomes", null, list, outcome), history));
+    h("div", { class: "stack" }, card("Outcomes", null, list, outcome.element), history));
 }
