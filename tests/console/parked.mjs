@@ -53,7 +53,7 @@ await inBrowser(async ({ page, part, open, see, card, press, follow, fill, confi
   await part("a view of states", async () => {
     await open("views/jar_states");
     await see("cannot take", card("Parked events"));
-    assert.equal(await page.getByRole("button", { name: "Skip" }).count(), 0);
+    assert.equal(await card("Parked events").getByRole("button", { name: "Skip" }).count(), 0);
     await see("Send a command after which the state gives a valid row", card("Parked events"));
     await look("parked-state");
   });

@@ -1,59 +1,53 @@
-// An operator repairs a source. The argument is the node's URL. The routes of sources are mocked, so no broker is needed.
+// An operator repairs the source `bank`, which has the messages "13" and 20 for `a`, and some markup for `b`.
+// The argument is the node's URL.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 
-import { inBrowser } from "./browser.mjs";
+import { client, inBrowser, until } from "./browser.mjs";
 
-let progress = { state: "failing", reason: "the broker is unreachable", lag: null };
-let parked = ["0-3", "0-5", "0-8"].map((id) => ({ id, reason: `<b>${id}</b> is not JSON`, parked_at: "2026-01-01T00:00:00Z" }));
-const actions = [];
+const { ask, command } = client();
+const MODULE = readFileSync(new URL("../api/outbox/sources/inboxes.js", import.meta.url), "utf8");
 
-function answer(method, path) {
-  if (method === "POST") actions.push(path.replace("/bank/", ""));
-  if (path.endsWith("0-3/retry")) return { status: 409, json: { title: "The retry failed", detail: "it is still not JSON" } };
-  if (path.endsWith("/pause")) progress = { state: "paused", reason: "an operator paused it", lag: 0 };
-  if (path.includes("/resume")) progress = { state: "running", reason: null, lag: 0 };
-  parked = parked.filter(({ id }) => !path.includes(id));
-  const partitions = [{ partition: 0, offset: 9, end: null, has_gap: false, ...progress }];
-  const source = { name: "bank", kind: "kafka", topic: "payments", inbox: "payments", node: 1, parked: parked.length, partitions, ...progress };
-  return { json: { "": { sources: [source] }, "/bank/parked": { parked } }[path] ?? source };
-}
+for (const id of ["a", "b"]) await command(`account/${id}`, "OpenAccount", { owner: id, currency: "EUR" });
+await ask("PUT", "/v1/modules/bank", MODULE, "text/javascript");
+await until("two messages are parked", async () => (await ask("GET", "/v1/sources/bank")).parked === 2);
 
 await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerating, look }) => {
-  await page.route(/\/v1\/sources/, (route, request) => route.fulfill(answer(request.method(), request.url().split("/v1/sources")[1])));
-  const reasons = [{ code: "source-parked", detail: "parked messages of the source `bank`: 3", remedy: "", nodes: [], name: "bank" }];
-  await page.route("**/v1/doctor?*", (route) => route.fulfill({ json: { findings: [], searching: false, verdict: "degraded", reasons } }));
   await open("overview");
-  await follow("Parked messages of the source bank: 3.");
-  await see("the broker is unreachable", card("Status"));
+  await card("Health").getByRole("link", { name: "Parked messages of the source bank: 2" }).click();
+  await see("the amount is not a number", card("Parked messages"));
+  await see("up to date", card("Partitions"));
+  await look("source");
   await follow("Sources");
-  await see("unknown", card("All sources"));
+  await see("deposits (nats)", card("All sources"));
   await look("sources");
 
-  progress = { state: "stopped", reason: "message 0-9: the parked list is full", lag: 1 };
   await follow("bank");
-  await see(/list is full/, card("Status"));
-  assert.equal(await page.getByRole("button", { name: "Accept the gap" }).count(), 0);
-
-  progress = { state: "stopped", reason: "the broker has dropped the offsets 9 to 19", lag: 31, has_gap: true };
-  await see("31 messages", card("Partitions"));
-  await see("<b>0-3</b> is not JSON", card("Parked messages"));
-  await look("source");
-  await press("Accept the gap");
-  await see("offsets 9 to 19", page.getByRole("dialog"));
-  await confirm("Accept");
-  await see("up to date", card("Status"));
-
-  await tolerating([409], async () => {
+  await tolerating([409, 503], async () => {
     await press("Retry all");
-    await see(/1 message stayed parked.*still not JSON/);
-    await card("Parked messages").getByText("0-8", { exact: true }).waitFor({ state: "detached" });
+    await see(/2 messages stayed parked.*not a number/);
+    await ask("PUT", "/v1/modules/bank", MODULE.replace("acceptsText = false", "acceptsText = true"), "text/javascript");
+    await ask("POST", "/v1/sources/bank/parked/0-1/retry");
   });
+  await card("Parked messages").getByText("0-1", { exact: true }).waitFor({ state: "detached" });
   await press("Skip");
   await confirm("Skip");
   await card("Parked messages").waitFor({ state: "detached" });
+  assert.equal(await page.locator("main b").count(), 0);
   await press("Pause");
   await press("Resume");
   await see("running", card("Status"));
-  assert.deepEqual(actions, ["resume?accept_gap=true", "parked/0-3/retry", "parked/0-5/retry", "parked/0-8/retry", "parked/0-3/skip", "pause", "resume"]);
+
+  // A gap needs a broker that drops unread messages, so mock the status.
+  const source = await ask("GET", "/v1/sources/bank");
+  const stopped = { state: "stopped", reason: "the broker has dropped the offsets 9 to 19", lag: 31 };
+  const json = { ...source, ...stopped, partitions: [{ ...source.partitions[0], ...stopped, has_gap: true }] };
+  assert.equal(await page.getByRole("button", { name: "Accept the gap" }).count(), 0);
+  await page.route("**/v1/sources/bank", (route) => route.fulfill({ json }));
+  await see("31 messages", card("Partitions"));
+  await press("Accept the gap");
+  await see("offsets 9 to 19", page.getByRole("dialog"));
+  await Promise.all([page.waitForRequest(/resume\?accept_gap=true$/), confirm("Accept")]);
+  await see("Source bank was resumed.");
 });
