@@ -40,6 +40,12 @@ pub(super) struct Message {
     pub(super) time_us: i64,
     /// The CloudEvents `id`.
     pub(super) id: String,
+    /// Identifies the subscription's last seek. A broker must not drop the message as a duplicate of one from before it.
+    #[cfg_attr(
+        not(feature = "nats"),
+        expect(dead_code, reason = "only NATS drops duplicates")
+    )]
+    pub(super) seek: Option<u32>,
     pub(super) event_type: Option<&'static str>,
     pub(super) body: Bytes,
     /// Why the message cannot be sent, if that is so. The aggregate is parked once this message is next in its queue.
@@ -104,6 +110,8 @@ pub(super) struct Mapper {
     shard: ShardId,
     /// The cluster's public URL.
     base_url: String,
+    /// See [`Message::seek`].
+    seek: Option<u32>,
     /// Events skipped because their aggregate is erased.
     erased: u64,
 }
@@ -123,6 +131,7 @@ impl Mapper {
         model: CommandModel,
         shard: ShardId,
         base_url: String,
+        seek: Option<u32>,
     ) -> Self {
         Self {
             publisher: publisher(&publication, &model, shard),
@@ -130,6 +139,7 @@ impl Mapper {
             model,
             shard,
             base_url,
+            seek,
             erased: 0,
         }
     }
@@ -294,6 +304,7 @@ impl Mapper {
             position,
             time_us: record.time_us,
             id,
+            seek: self.seek,
             event_type: Some(event.event_type),
             body,
             defect,
@@ -324,6 +335,7 @@ fn unmappable(record: &Record, from_sequence: u64, reason: String) -> Message {
         position: record.first_position + (sequence - record.first_sequence),
         time_us: record.time_us,
         id: String::new(),
+        seek: None,
         event_type: None,
         body: Bytes::new(),
         defect: Some(format!(

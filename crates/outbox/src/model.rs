@@ -70,7 +70,20 @@ pub(super) struct Start {
     pub(super) after: u64,
 }
 
+/// The high half of a seek's [`Start::id`]. A field of its own would not survive a leader of release 0.6.0.
+const SEEK_MARK: u64 = u32::from_be_bytes(*b"seek") as u64;
+
 impl Start {
+    /// The id for a seek, from a random number.
+    pub(super) fn seek_id(random: u32) -> u64 {
+        (SEEK_MARK << u32::BITS) | u64::from(random)
+    }
+
+    /// Identifies the seek that set this start. `None` if a creation or a restore set it.
+    pub(super) fn seek(self) -> Option<u32> {
+        (self.id >> u32::BITS == SEEK_MARK).then_some(self.id as u32)
+    }
+
     /// The starting point of a restored subscription.
     pub(super) fn restored(after: u64) -> Self {
         Self { id: 0, after }

@@ -186,7 +186,7 @@ impl Operations {
             publication,
             sink,
             paused: None,
-            starts: self.starts(start).await?,
+            starts: self.starts(start, rand::random()).await?,
         };
         self.context.change(name, Change::Create(definition)).await
     }
@@ -204,7 +204,8 @@ impl Operations {
     }
 
     pub async fn seek(&self, name: &str, to: &StartAt) -> Result<(), OutboxError> {
-        let mut starts: Vec<(ShardId, Start)> = (0..).zip(self.starts(to).await?).collect();
+        let starts = self.starts(to, Start::seek_id(rand::random())).await?;
+        let mut starts: Vec<(ShardId, Start)> = (0..).zip(starts).collect();
         if let StartAt::After(positions) = to {
             starts.retain(|(shard, _)| positions.iter().any(|it| it.shard == *shard));
         }
@@ -221,7 +222,7 @@ impl Operations {
     }
 
     /// Resolves `at` for each shard.
-    async fn starts(&self, at: &StartAt) -> Result<Vec<Start>, OutboxError> {
+    async fn starts(&self, at: &StartAt, id: u64) -> Result<Vec<Start>, OutboxError> {
         let mut after: Vec<u64> = match at {
             StartAt::Beginning => vec![0; self.shards() as usize],
             _ => try_join_all(self.context.call_all(Request::Head, CALL_TIMEOUT)).await?,
@@ -234,7 +235,6 @@ impl Operations {
                 *head.ok_or(Refusal::UnknownPosition(shard, number))? = number;
             }
         }
-        let id = rand::random();
         Ok(after.into_iter().map(|after| Start { id, after }).collect())
     }
 

@@ -88,10 +88,7 @@ fn two_subjects_of_one_stream_each_get_every_event_once() {
     let address = nats.server.address;
     let mut site = subscribed(address, &sink("audit", address, "payments.audit"));
     subscribe(&mut site.http, "audit", Some("audit"));
-    site.deposit("a", 1..=3);
-    site.wait_status(is_caught_up);
-    site.act("seek", json!({"to": "start"}));
-    site.deposit("a", [4]);
+    site.deposit("a", 1..=4);
     site.wait_status(is_caught_up);
     wait_status(&mut site.http, "audit", is_caught_up);
     let messages = nats.messages();
@@ -101,6 +98,24 @@ fn two_subjects_of_one_stream_each_get_every_event_once() {
         assert_eq!(events.len(), 4, "{subject}");
         assert_eq!(amounts(&events)["a"], [1, 2, 3, 4]);
     }
+}
+
+#[test]
+fn each_seek_delivers_again_within_the_duplicate_window() {
+    let Some(nats) = Nats::plain("each_seek_delivers_again") else {
+        return;
+    };
+    let mut site = subscribed(nats.server.address, "");
+    site.deposit("a", [1, 2]);
+    assert_eq!(stored(&mut site, &nats), [1, 2]);
+    for last in [3, 4] {
+        site.act("seek", json!({"to": "start"}));
+        site.deposit("a", [last]);
+        site.wait_status(is_caught_up);
+    }
+    let events: Vec<Value> = nats.messages().iter().map(event).collect();
+    let copies = events.iter().filter(|it| **it == events[0]);
+    assert_eq!(copies.count(), 3, "{events:?}");
 }
 
 #[test]

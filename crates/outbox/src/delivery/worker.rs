@@ -112,7 +112,8 @@ impl<'a> Worker<'a> {
             sink.restore_destination(stored);
         }
         let (model, base_url) = (context.model.clone(), context.base_url.clone());
-        let mapper = Mapper::new(Arc::clone(publication), model, deps.shard, base_url);
+        let seek = assignment.start.seek();
+        let mapper = Mapper::new(Arc::clone(publication), model, deps.shard, base_url, seek);
         let delivered = Delivered::of(assignment, delivered);
         Ok(Self {
             sink,

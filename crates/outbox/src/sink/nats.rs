@@ -55,7 +55,10 @@ impl Nats {
         message: &Message,
     ) -> Result<(), PublishError> {
         let mut headers = HeaderMap::new();
-        let id = format!("{}{}", message.id, self.id_suffix);
+        let id = match message.seek {
+            Some(seek) => format!("{}{}#{seek:08x}", message.id, self.id_suffix),
+            None => format!("{}{}", message.id, self.id_suffix),
+        };
         headers.insert("Nats-Msg-Id", id.as_str());
         headers.insert("Content-Type", MEDIA_TYPE);
         if let Some(trace) = message.outgoing_trace {

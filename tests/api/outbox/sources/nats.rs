@@ -109,6 +109,20 @@ fn other_subjects_and_deleted_messages_leave_no_lag() {
     site.wait_deposits("a-2", []);
 }
 
+/// The message has the form of the marker that NATS 2.11 stores when a subject's last message expires.
+#[test]
+fn the_marker_of_an_expired_subject_is_ignored() {
+    let Some(mut bus) = Bus::nats("a source that reads a marker") else {
+        return;
+    };
+    let marker = json!({"key": "b", "body": "", "headers": {"Nats-Marker-Reason": "MaxAge"}});
+    bus.send([plain("a", 1), marker, plain("a", 2)]);
+    let site = reading(&bus.source("plain"));
+    site.wait_deposits("a", [1, 2]);
+    let status = site.wait_source(|it| it["partitions"][0]["offset"] == 4);
+    assert_eq!(status["parked"], 0, "{status}");
+}
+
 #[test]
 fn a_work_queue_is_refused() {
     let Some(mut bus) = Bus::nats("a source of a work queue") else {

@@ -17,6 +17,7 @@ fn probed(queue: Queue, counts: &[u32]) -> Vec<u64> {
             position,
             time_us: 0,
             id: String::new(),
+            seek: None,
             event_type: None,
             body: bytes::Bytes::new(),
             defect: None,

@@ -23,6 +23,8 @@ use super::failed;
 const NEW_TOPIC_PAUSE: Duration = Duration::from_millis(300);
 /// How long a suspect's answer is held back in favour of another broker's, which may never come.
 const SUSPECT_DELAY: Duration = Duration::from_secs(2);
+/// What a Redpanda broker reports until its cluster has an id.
+const NO_ID_YET: &str = "redpanda.initializing";
 
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
@@ -46,7 +48,9 @@ impl Discovery {
 
     /// Refuses every other cluster from now on. The first id stays.
     pub(super) fn pin_cluster(&self, id: &str) {
-        self.cluster_id.get_or_init(|| id.to_owned());
+        if id != NO_ID_YET {
+            self.cluster_id.get_or_init(|| id.to_owned());
+        }
     }
 
     pub(crate) fn suspect<const N: usize>(&self, brokers: [&Address; N]) {
@@ -71,6 +75,7 @@ impl Discovery {
     }
 
     fn check_cluster(&self, found: Option<String>) -> Result<(), BrokerError> {
+        let found = found.filter(|id| id != NO_ID_YET);
         match self.cluster_id.get().cloned().zip(found) {
             Some((expected, found)) if expected != found => {
                 Err(BrokerError::OtherCluster { expected, found })
@@ -149,5 +154,21 @@ impl Discovery {
         let topic = answer?;
         self.check_cluster(topic.cluster_id.clone())?;
         Ok(topic)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redpanda_cluster_that_starts_has_no_id() {
+        let discovery = Discovery::default();
+        let accepts = |id: &str| discovery.check_cluster(Some(id.to_owned())).is_ok();
+        discovery.pin_cluster("redpanda.initializing");
+        assert_eq!(discovery.cluster_id.get(), None);
+        discovery.pin_cluster("redpanda.a");
+        assert!(accepts("redpanda.a") && accepts("redpanda.initializing"));
+        assert!(!accepts("redpanda.b"));
     }
 }

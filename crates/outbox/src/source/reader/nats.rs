@@ -29,6 +29,7 @@ use crate::source_state::Fingerprint;
 
 /// How many gaps between a consumer's deliveries are checked at once.
 const CONCURRENT_GAP_CHECKS: usize = 64;
+const MARKER_HEADER: &str = "Nats-Marker-Reason";
 
 #[derive(Debug)]
 pub(super) struct Nats {
@@ -191,7 +192,7 @@ impl Backend for Nats {
                 self.api.stream_info().await?.bounds()?.check(offset)?;
             }
             let last = messages.last().map(Message::fingerprint);
-            messages.retain(|message| self.is_wanted(message));
+            messages.retain(|message| self.is_wanted(message) && !is_marker(message));
             let end = bounds.end.max(next);
             Ok((
                 Fetched {
@@ -218,6 +219,12 @@ impl Backend for Nats {
             Ok(())
         })
     }
+}
+
+/// Whether the server itself has stored the message, to say that a subject's last message is gone.
+fn is_marker(message: &Message) -> bool {
+    let mut names = message.headers.iter().map(|(name, _)| name);
+    message.body.as_deref().is_none_or(<[u8]>::is_empty) && names.any(|it| it == MARKER_HEADER)
 }
 
 fn subject_matches(filter: &str, subject: &str) -> bool {
