@@ -16,9 +16,31 @@ const PlainDate = Date;
  * @returns {number}
  */
 export function nextTime(cron, zone, after) {
-  const { seconds, minutes, hours, days, months, weekdays } = parseCron(cron);
   const offsetAt = offsetsOf(zone);
-  const start = after + offsetAt(after);
+  let first = after;
+  for (const local of localTimes(cron, after + offsetAt(after))) {
+    first = firstInstant(local, offsetAt);
+    if (first > after) break;
+  }
+  if (cron.trim().split(/\s+/).at(-4) !== "*") return first;
+  // If the clocks go back about now, a repeated local time may precede `first`. It has tomorrow's offset.
+  const offset = offsetAt(after + DAY);
+  for (const local of localTimes(cron, after + offset)) {
+    const time = local - offset;
+    if (time >= first) break;
+    if (offsetAt(time) === offset) return time;
+  }
+  return first;
+}
+
+/**
+ * The local times that match `cron` and are later than `start`, in order and without end.
+ * @param {string} cron
+ * @param {number} start
+ * @returns {Generator<number, never>}
+ */
+function* localTimes(cron, start) {
+  const { seconds, minutes, hours, days, months, weekdays } = parseCron(cron);
   for (let day = Math.floor(start / DAY) * DAY; ; day += DAY) {
     const date = new PlainDate(day);
     const isDay = days ? days.includes(date.getUTCDate()) : new PlainDate(day + DAY).getUTCDate() === 1;
@@ -27,9 +49,7 @@ export function nextTime(cron, zone, after) {
       for (const minute of minutes) {
         for (const second of seconds) {
           const local = day + ((hour * 60 + minute) * 60 + second) * 1000;
-          if (local <= start) continue;
-          const time = firstInstant(local, offsetAt);
-          if (time > after) return time;
+          if (local > start) yield local;
         }
       }
     }
