@@ -37,6 +37,7 @@ impl<'a, T: DeserializeOwned> Sql<'a, T> {
             query: SqlQuery {
                 text: text.to_owned(),
                 values: Vec::new(),
+                allows_parked: false,
             },
             after: Positions::default(),
             wait: Duration::MAX,
@@ -64,6 +65,13 @@ impl<'a, T: DeserializeOwned> Sql<'a, T> {
     /// `projections.max_wait_ms` is both the default and the maximum.
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.statement.wait = timeout;
+        self
+    }
+
+    /// Runs the statement even if one of its views has parked events, so that the rows may lack those aggregates'
+    /// newest events. Otherwise it then fails with `view-behind`.
+    pub fn allow_parked(mut self) -> Self {
+        self.statement.query.allows_parked = true;
         self
     }
 

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use self::report::ViewLag;
 use super::{Client, Error, Positions};
 
 /// A query of one view, run by [`page`](Self::page) or [`row`](Self::row). All of its conditions must hold. Values
@@ -30,18 +31,21 @@ pub struct ViewQuery<'a> {
 }
 
 /// A page of rows.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 #[non_exhaustive]
 pub struct Page<T> {
     /// The rows. There may be further pages even if this one has fewer rows than the limit.
     pub rows: Vec<T>,
     /// Pass this to [`cursor`](ViewQuery::cursor) on the same query to get the next page. `None` on the last page.
     pub next_cursor: Option<String>,
-    /// The number of rows on all pages together, or `None` if the query did not call [`count`](ViewQuery::count).
+    /// The number of rows on all pages together, or `None` if the query did not call [`count`](ViewQuery::count) or
+    /// parked events may change it.
     pub total: Option<u64>,
     /// Whether counting stopped at its limit, so that there are more rows than `total`.
     #[serde(default)]
     pub total_capped: bool,
+    /// How far the rows were behind.
+    pub lag: ViewLag,
 }
 
 impl<'a> ViewQuery<'a> {
@@ -190,7 +194,8 @@ impl<'a> ViewQuery<'a> {
         self
     }
 
-    /// Makes the query fail with `view-behind` if the view may lag by more than `lag`, or has dead letters.
+    /// Makes the query fail with `view-behind` if the view may lag by more than `lag`. Within that bound, it also
+    /// accepts a row or a report that lacks parked events.
     pub fn max_lag(mut self, lag: Duration) -> Self {
         let millis = u32::try_from(lag.as_millis()).unwrap_or(u32::MAX);
         self.headers = vec![("phalanx-max-lag", format!("{millis}ms"))];
@@ -238,6 +243,7 @@ impl<'a> ViewQuery<'a> {
                 next_cursor: None,
                 total: self.counts.then_some(0),
                 total_capped: false,
+                lag: ViewLag::default(),
             });
         }
         let body = self.fetch(None).await?;

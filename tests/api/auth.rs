@@ -13,6 +13,7 @@ mod indirect;
 mod jwt;
 mod live;
 mod oracle;
+mod parked;
 pub(crate) mod providers;
 mod raw_events;
 mod reads;

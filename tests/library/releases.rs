@@ -234,8 +234,8 @@ fn an_event_of_a_newer_build_stops_its_aggregate_and_nothing_else() {
         letters.contains(newer) && letters.contains("\"a\""),
         "{letters}"
     );
-    let kept = node.read("/v1/views/old_ledger/a");
-    assert_eq!(kept["total"], 147);
+    let kept = node.read("/v1/views/old_ledger?id=a");
+    assert_eq!(kept["rows"][0]["total"], 147);
     node.stop();
 }
 

@@ -19,6 +19,19 @@ from phalanx_client import Command, Condition, NotAppliedError, PositionUnknownE
 
 PATIENCE_S = 90
 
+JARS = """
+const schema = { type: "object", properties: { cents: { type: "integer" } }, required: ["cents"] };
+const row = ({ cents }) => { if (cents > 1000) throw new Error("too much"); return { cents }; };
+export default {
+  api: 3,
+  aggregates: { jar: {
+    initial: { cents: 0 },
+    commands: { Fill: { schema, decide: (_state, data) => [{ type: "Filled", data }] } },
+    events: { Filled: { schema, evolve: (_state, data) => data } },
+  } },
+  views: { jars: { from: "jar", key: "id", columns: { id: "text", cents: "integer" }, row } },
+};"""
+
 
 def skip(what, why):
     print(f"\nSKIPPED: {what}: {why}", file=sys.stderr)
@@ -93,6 +106,25 @@ class WithNode(unittest.TestCase):
         first = view.list(where, sort="id", limit=1)
         second = view.list(where, sort="id", limit=1, cursor=first.next_cursor)
         self.assertEqual(([row["id"] for row in first.rows + second.rows], first.total), (sorted(names), 2))
+
+    def test_a_parked_event_fails_a_row_and_a_sum_at_once_and_a_live_sum_returns(self):
+        headers = {"Content-Type": "text/javascript"}
+        httpx.put(f"{self.url}/v1/modules/jars", content=JARS, headers=headers, timeout=PATIENCE_S).raise_for_status()
+        for jar, cents in (("a", 1001), ("b", 5)):
+            self.db.aggregate("jar", jar).send("Fill", {"cents": cents})
+        jars, total = self.db.view("jars"), ["sum:cents"]
+        until(lambda: jars.list(allow_stale=True).lag["dead_letters"])
+        for read in (lambda: jars.get("a", allow_stale=True), lambda: jars.group(select=total, allow_stale=True)):
+            with self.assertRaises(NotAppliedError) as caught:
+                read()
+            self.assertEqual(caught.exception.code, "view-behind")
+        self.assertEqual(jars.get("b")["cents"], 5)
+        self.assertIsNone(jars.list({"page[count]": True}, allow_stale=True).total)
+        self.assertEqual(jars.group(select=total, allow_stale=True, max_lag=3600).groups[0].sum["cents"], 5)
+        with jars.live_groups(select=total) as live:
+            self.assertEqual(next(it for it in live if it.status != "loading").error.code, "view-behind")
+            self.db.aggregate("jar", "a").send("Fill", {"cents": 1})
+            self.assertEqual(next(it for it in live if it.result).result.groups[0].sum["cents"], 6)
 
     def test_a_session_has_its_own_positions(self):
         self.open("session")

@@ -74,7 +74,7 @@ pub use self::query::views::{FoundRow, Freshness, Page, Pairs, Views};
 pub use self::state::changes::RowChanges;
 pub use self::state::coverage::Coverage;
 pub use self::state::error::{OperationError, StartError, StoreError, ViewError};
-pub use self::state::lag::Lag;
+pub use self::state::lag::{HeldBack, Lag};
 pub use self::state::metrics::show_store;
 pub use self::state::store_status::{StoreRole, StoreStatus};
 pub use self::store::postgres::check_tables as check_for_any_store;

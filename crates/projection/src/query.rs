@@ -3,6 +3,7 @@
 pub(super) mod claims;
 mod coverage;
 pub(super) mod handle;
+mod held_back;
 mod json;
 pub(super) mod links;
 pub(super) mod live;

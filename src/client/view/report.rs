@@ -155,14 +155,14 @@ pub struct Edge<T> {
 }
 
 /// How far a view was behind.
-#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
 #[non_exhaustive]
 pub struct ViewLag {
     /// Committed events that are not in the rows yet.
     pub events: u64,
     /// The age of the oldest unapplied event.
     pub seconds: f64,
-    /// The number of aggregates whose newest events are missing from the view because a handler failed.
+    /// The number of aggregates whose newest events may be missing from the answer because a handler failed.
     pub dead_letters: u64,
     /// Whether the rows are due to be replaced by a rebuild, usually because an older version of the projection
     /// wrote them.

@@ -324,19 +324,61 @@ fn a_bound_on_the_lag_refuses_old_rows_and_those_with_dead_letters() {
     }
     client::expect_success(http, &operate("resume"));
     wait::until("the sum names its dead letter", SOON, || {
-        (http.send(&edges("root", total)).json()["lag"]["dead_letters"] == 1).then_some(())
+        (http.send_once(&edges("root", total)).json()["lag"]["dead_letters"] == 1).then_some(())
     });
     assert!(
-        http.send(&csv("root", total))
+        http.send(&within("1h", csv("root", total)))
             .header("Phalanx-Lag")
             .unwrap()
             .ends_with("dead_letters=1, outdated=false")
     );
     assert_problem(
-        &http.send_once(&within("1h", edges("root", total))),
+        &http.send_once(&within("1ms", edges("root", total))),
         504,
         "view-behind",
     );
+}
+
+#[test]
+fn a_sorted_download_has_each_row_once_while_rows_move() {
+    let site = Secured::with(|setup| setup.set("HTTP__BODY_TIMEOUT_MS", 60_000));
+    let http = &mut site.node.client();
+    deploy(http);
+    // More data than the socket buffers hold, so that the download waits for its reader.
+    let mut after = String::new();
+    for cents in 0..48 {
+        after = put(
+            http,
+            &json!([[
+                format!("k{cents}"),
+                format!("n{cents}"),
+                "ann",
+                cents,
+                "x",
+                500_000
+            ]]),
+        );
+    }
+    let query = format!("?sort=cents&page[fields]=next,note&after={after}");
+    let request = csv("root", &query).header("Connection", "close");
+    let mut stream = TcpStream::connect(site.node.address).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream
+        .write_all(&request.to_bytes(site.node.address))
+        .unwrap();
+    stream.read_exact(&mut [0; 12]).unwrap();
+
+    let moved = put(
+        http,
+        &json!([["k0", "n0", "ann", 99], ["k47", "n47", "ann", -1]]),
+    );
+    client::expect_success(http, &edges("root", &format!("/k0?after={moved}")));
+    let mut file = String::new();
+    stream.read_to_string(&mut file).unwrap();
+    assert!(file.contains("\nnext,note\r\n") && file.ends_with("\r\n0\r\n\r\n"));
+    for row in 0..48 {
+        assert_eq!(file.matches(&format!("\nn{row},")).count(), 1, "row {row}");
+    }
 }
 
 #[test]

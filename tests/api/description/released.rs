@@ -66,8 +66,9 @@ fn breaks(released: &Value, present: &Value) -> Vec<String> {
 fn the_document_keeps_every_released_operation_and_schema() {
     let present = Fixture::new().send(&Request::get("/openapi.json")).json();
     let mut breaks = breaks(&serde_json::from_str(RELEASED).unwrap(), &present);
-    // The changelog has the upgrade step.
+    // The changelog has the upgrade steps.
     breaks.retain(|it| !it.ends_with("/checkpoints/schema/default: false became true"));
+    breaks.retain(|it| !it.ends_with(r#"/total/type: "integer" became ["integer","null"]"#));
     assert!(breaks.is_empty(), "{breaks:#?}");
 }
 

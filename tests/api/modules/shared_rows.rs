@@ -27,7 +27,7 @@ fn a_skip_outlasts_a_purge_a_rebuild_and_a_restart() {
             charge(&site, bill, "ada", amount);
         }
         assert_eq!(rows(&site, "bill_totals")[0]["total"], 10);
-        let before = site.get("/v1/views/bill_totals/a");
+        let before = site.get("/v1/views/bill_totals?id=a");
         attempt_all(&site, "bill_totals", "skip");
         let wanted = [json!({"id": "a", "total": 510})];
         // Wait for this dead letter, or the purge would report having caused it.

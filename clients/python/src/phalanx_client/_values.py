@@ -179,7 +179,10 @@ class State:
 
 @dataclass(frozen=True)
 class Page:
-    """Rows of a view. Pass `next_cursor` as `cursor` until it is `None`. `total` needs `page[count]`."""
+    """Rows of a view. Pass `next_cursor` as `cursor` until it is `None`.
+
+    `total` needs `page[count]`, and is `None` too while parked events may change it; see `lag["dead_letters"]`.
+    """
 
     rows: list[dict[str, Any]]
     next_cursor: str | None

@@ -11,12 +11,13 @@ export interface Page<R> {
   rows: R[];
   next_cursor: string | null;
   /**
-   * `dead_letters` counts the aggregates whose newest events are missing because a handler failed.
+   * `dead_letters` counts the aggregates whose newest events may be missing because a handler failed.
+   * `events` and `seconds` include those events.
    * `outdated` means that a rebuild will replace the rows, usually because older code wrote them.
    */
   lag: { events: number; seconds: number; dead_letters: number; outdated: boolean };
-  /** The number of matching rows. Present only if the query has `"page[count]": true`. */
-  total?: number;
+  /** The number of matching rows. Present only if the query has `"page[count]": true`; `null` with `dead_letters`. */
+  total?: number | null;
   total_capped?: boolean;
 }
 

@@ -40,7 +40,8 @@ pub(crate) const ASK: HeaderName = HeaderName::from_static(queries::ASK);
 pub(crate) const SUBJECT: &str = "phalanx-view";
 
 /// Request headers that are forwarded to the member.
-const FORWARDED_REQUEST_HEADERS: [&str; 3] = ["prefer", "traceparent", "last-event-id"];
+const FORWARDED_REQUEST_HEADERS: [&str; 4] =
+    ["prefer", "traceparent", "last-event-id", "phalanx-max-lag"];
 /// Response headers that are relayed to the client.
 pub(crate) const RELAYED_RESPONSE_HEADERS: [&str; 5] = [
     "content-type",

@@ -56,7 +56,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "rows": array(slot("row")),
             "next_cursor": {"type": ["string", "null"], "description": next},
             "lag": reference("Lag"),
-            "total": {"type": "integer", "description": "With `page[count]`: the number of rows across all pages."},
+            "total": {"type": ["integer", "null"], "description": "With `page[count]`: the number of rows across all \
+                pages, or null if parked events may change it."},
             "total_capped": {"type": "boolean", "description": "Whether there are more rows than `total`."},
             "groups": array(reference("Group")),
             "truncated": {"type": "boolean", "description": "For a `group[...]` or `walk[...]` query: whether \
@@ -196,7 +197,8 @@ async fn list(
     };
     let page = Box::pin(async {
         if ReportKind::of(&rest).is_some() {
-            return Box::pin(views.report(&view, &rest, &fresh, access)).await;
+            let allows_parked = max_lag::is_sent(&parts.headers);
+            return Box::pin(views.report(&view, &rest, &fresh, access, allows_parked)).await;
         }
         Ok(views.page(&view, &rest, &fresh, access).await?.to_json())
     });
@@ -222,11 +224,17 @@ async fn row(
     let no_text = || Problem::new(Code::RowNotFound, "the key is not UTF-8");
     let key = decode(&key).ok_or_else(no_text)?;
     let limit = app.limits.request_timeout();
-    let found = tokio::time::timeout(limit, views.look_up(&view, &key, &fresh)).await;
+    let found = views.look_up(&view, &key, &fresh, row_filter(&parts).cloned());
+    let found = tokio::time::timeout(limit, found).await;
     let found = found.map_err(|_| crate::response::answers::timed_out(false, limit))?;
-    let letters = views.count_letters(&view);
-    let found = found.map_err(|error| problem(error, letters, views.is_outdated(&view)))?;
-    let (lag, is_outdated) = (found.lag, found.is_outdated);
+    let failed = |error| problem(error, views.count_letters(&view), views.is_outdated(&view));
+    let found = found.map_err(failed)?;
+    let (lag, letters, is_outdated) = (found.lag, found.held.aggregates, found.is_outdated);
+    // The missing row of a stale view becomes a 503, with which a client tries another node.
+    let is_undecided = || found.members.is_none() && source::is_stale(&app, &view);
+    if found.held.is_misleading && !max_lag::is_sent(&parts.headers) && !is_undecided() {
+        found.held.refuse_misleading(lag).map_err(failed)?;
+    }
     let missing = || problem(ViewError::NoRow { lag }, letters, is_outdated);
     let members = found.members.ok_or_else(missing)?;
     let mut body = Vec::with_capacity(members.len() + 96);
@@ -356,6 +364,10 @@ fn problem(error: ViewError, letters: u64, is_outdated: bool) -> Problem {
         ViewError::Behind { position, lag } | ViewError::SetAside { position, lag, .. } => {
             with_lag(Code::ViewBehind, lag).with("position", position.to_string())
         }
+        // Only an operator or a deployment ends this, so clients should not spend their timeout on it.
+        ViewError::Parked { lag, dead_letters } => Problem::new(Code::ViewBehind, detail)
+            .with("lag", lag.to_json(dead_letters, is_outdated))
+            .retryable(false),
         ViewError::NoRow { lag } => with_lag(Code::RowNotFound, lag),
         ViewError::Incomplete { .. } | ViewError::Away { .. } | ViewError::Elsewhere { .. } => {
             Problem::new(Code::NotReady, detail)

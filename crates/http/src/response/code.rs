@@ -453,7 +453,8 @@ codes! {
         "The view has not caught up in time"
         "The view did not reach the requested position before the wait ended; `lag` says how far it is behind. \
          The cause may be a parked event of the same aggregate, at or before that position; `detail` then says so. \
-         This error is also returned if the answer may be older than `Phalanx-Max-Lag` allows."
+         This error is also returned if the answer may be older than `Phalanx-Max-Lag` allows. Without that \
+         header, a row, a report or CSV gets it if parked events may concern it, and is then not retryable."
         "Retry with the same position, wait longer with `wait=`, or read the aggregate itself with \
          `after=`. If the lag persists, check /v1/projections and /v1/projections/{name}/dead-letters.";
     TransferTimeout "transfer-timeout" GATEWAY_TIMEOUT true Unknown

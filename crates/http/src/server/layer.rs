@@ -206,8 +206,8 @@ impl Route {
         destination: Option<QueryTarget>,
     ) -> Answered {
         let (app, rules) = (&*self.app, &self.rules);
-        let max_lag = MaxLag::read(&parts.headers)?;
-        if let Some(max_lag) = max_lag {
+        let mut max_lag = MaxLag::read(&parts.headers)?;
+        if let Some(max_lag) = &mut max_lag {
             Box::pin(max_lag.confirm(app, parts)).await?;
         }
         let view = source::view_of(parts.uri.path()).unwrap_or_default();

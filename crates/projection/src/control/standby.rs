@@ -125,7 +125,8 @@ impl PolledMetadata {
     }
 
     pub(crate) fn reached(&self, build: BuildId) -> Reached {
-        Reached::at(self.offsets_of(build))
+        let has_letters = self.letters.iter().any(|(it, _)| *it == build);
+        Reached::at(self.offsets_of(build), has_letters)
     }
 
     pub(super) fn loan(&self, build: BuildId) -> Option<Loan> {

@@ -9,6 +9,7 @@ mod offsets;
 mod updates;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,7 @@ use super::row_filter::RowFilter;
 use super::views::{Freshness, Views};
 use crate::state::coverage::Coverage;
 use crate::state::error::ViewError;
+use crate::state::lag::HeldBack;
 
 /// A query with its reader's permissions.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -50,6 +52,18 @@ pub struct LiveResult {
     pub interest: Interest,
     /// Whether the rows are outdated.
     pub is_outdated: bool,
+    /// `None` from a member of protocol 11.
+    #[serde(default)]
+    pub held: Option<HeldBack>,
+}
+
+/// A response body, and what is known of the snapshot that it was read from.
+#[derive(Debug)]
+pub(super) struct Reading {
+    pub(super) body: Vec<u8>,
+    pub(super) cursor: LiveCursor,
+    pub(super) is_outdated: bool,
+    pub(super) held: HeldBack,
 }
 
 /// The share of a store's read connections that live queries may use.
@@ -95,19 +109,17 @@ impl Views {
             false => slots.all.acquire().await.ok(),
         };
         let read = tokio::time::timeout(timeout, Box::pin(self.read_live(query))).await;
-        Ok(read
-            .ok()
-            .transpose()?
-            .map(|(body, cursor, is_outdated)| LiveResult {
-                body,
-                cursor,
-                interest,
-                is_outdated,
-            }))
+        Ok(read.ok().transpose()?.map(|read| LiveResult {
+            body: read.body,
+            cursor: read.cursor,
+            interest,
+            is_outdated: read.is_outdated,
+            held: Some(read.held),
+        }))
     }
 
-    /// Returns the response body, its cursor, and whether the rows are outdated.
-    async fn read_live(&self, query: &LiveQuery) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
+    /// Reads even a misleading result, since each of its subscribers has a bound on the lag of its own.
+    async fn read_live(&self, query: &LiveQuery) -> Result<Reading, ViewError> {
         let LiveQuery { view, pairs, .. } = query;
         let (fresh, rows) = (&Freshness::default(), query.rows.as_ref());
         let links = Some(&query.links);
@@ -123,32 +135,39 @@ impl Views {
                     Layout::of(table).append_members(&mut members, &row);
                     row_body(&members)
                 });
-                Ok((body, LiveCursor::spanning([offsets]), false))
+                Ok(Reading {
+                    body,
+                    cursor: LiveCursor::spanning([offsets]),
+                    is_outdated: false,
+                    held: HeldBack::default(),
+                })
             }
             (Some(key), None) => Box::pin(self.read_live_row(query, key)).await,
             (None, _) if ReportKind::of(pairs).is_some() => {
-                Box::pin(self.read_report(view, pairs, fresh, Access { rows, links })).await
+                Box::pin(self.read_report(view, pairs, fresh, Access { rows, links }, true)).await
             }
             (None, _) => {
                 let page = self.read_page(view, pairs, fresh, Access { rows, links }, true);
                 let (page, cursor) = Box::pin(page).await?;
-                Ok((page.to_json(), cursor, page.is_outdated))
+                Ok(Reading {
+                    body: page.to_json(),
+                    cursor,
+                    is_outdated: page.is_outdated,
+                    held: page.held,
+                })
             }
         }
     }
 
-    async fn read_live_row(
-        &self,
-        query: &LiveQuery,
-        key: &str,
-    ) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
+    async fn read_live_row(&self, query: &LiveQuery, key: &str) -> Result<Reading, ViewError> {
         let (entry, fresh) = (&self.entry(&query.view)?, &Freshness::default());
         let is_stale = || entry.coverage() == Coverage::Stale;
         let was_stale = is_stale();
         self.reach(entry, fresh, &self.deadlines(fresh)).await?;
         let options = LookupOptions {
             after: Vec::new(),
-            visible: query.rows.clone(),
+            visible: query.rows.clone().map(Arc::new),
+            hides_later: false,
             wants_offsets: true,
         };
         let found = entry.rows.row(self, entry, key, options).await?;
@@ -156,11 +175,12 @@ impl Views {
         if body.is_empty() && (was_stale || is_stale()) {
             return Err(ViewError::stale(&query.view));
         }
-        Ok((
+        Ok(Reading {
             body,
-            LiveCursor::spanning([found.offsets]),
-            found.is_outdated,
-        ))
+            cursor: LiveCursor::spanning([found.offsets]),
+            is_outdated: found.is_outdated,
+            held: found.held,
+        })
     }
 
     fn committed(&self) -> Offsets {

@@ -16,7 +16,7 @@ use super::views::Views;
 use crate::state::build::BuildId;
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
-use crate::state::lag::Lag;
+use crate::state::lag::{HeldBack, Lag};
 use crate::store::sql::TableSql;
 
 /// The maximum number of lookups per store query.
@@ -29,7 +29,9 @@ pub(crate) type Answer = Result<LookedUp, ViewError>;
 pub struct LookedUp {
     /// The members of the row's JSON object, if the row exists and the reader may see it.
     pub members: Option<Vec<u8>>,
+    /// Includes `held`.
     pub lag: Lag,
+    pub held: HeldBack,
     pub is_outdated: bool,
     /// Empty unless a lookup in the batch set `wants_offsets`.
     pub(super) offsets: Offsets,
@@ -39,7 +41,9 @@ pub struct LookedUp {
 pub(crate) struct LookupOptions {
     /// The positions of the events that the returned row must reflect.
     pub(super) after: Vec<Position>,
-    pub(super) visible: Option<RowFilter>,
+    pub(super) visible: Option<Arc<RowFilter>>,
+    /// Whether the caller hides the row itself, so that `visible` matters only if events are held back.
+    pub(super) hides_later: bool,
     /// Whether to return the offsets of the row's snapshot. If so, the whole batch has to run in a transaction.
     pub(super) wants_offsets: bool,
 }

@@ -20,7 +20,7 @@ use super::views::{Freshness, Views};
 use crate::pipeline::retry::StreamPage;
 use crate::pipeline::workers::{Job, Workers};
 use crate::state::error::ViewError;
-use crate::state::lag::Lag;
+use crate::state::lag::{HeldBack, Lag};
 use crate::state::reader_activity::CATCH_UP_TIMEOUT;
 
 #[derive(Debug)]
@@ -168,6 +168,7 @@ impl Views {
         Ok(LookedUp {
             members,
             lag,
+            held: HeldBack::default(),
             is_outdated: false,
             offsets: Offsets::default(),
         })

@@ -3,7 +3,6 @@
 //! Invariant: all three come from one snapshot of the store, and obey the reader's row filters.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use phalanx_actors::projection::{ColumnType, Dialect, Table, Value};
 use serde_json::json;
@@ -17,6 +16,7 @@ use super::views::{Freshness, Page, Pairs, Views, view_table};
 use crate::state::build::Build;
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
+use crate::state::lag::HeldBack;
 use crate::store::database::{Connection, Interruptible};
 use crate::store::sql::read_types;
 use crate::store::sqlite::checksums::RowChecksums;
@@ -41,21 +41,37 @@ pub struct Access<'a> {
 #[derive(Debug)]
 pub struct CountedPage {
     pub(crate) page: Page,
-    /// The number of matching rows. Counting stops at one more than [`MAX_TOTAL`].
-    counted: Option<i64>,
-    /// The number of dead letters in the view and its linked views.
-    dead_letters: u64,
+    total: Total,
+    /// What is held back from the view and its linked views.
+    pub(super) held: HeldBack,
     pub(super) is_outdated: bool,
+}
+
+/// The number of matching rows.
+#[derive(Debug, Clone, Copy)]
+enum Total {
+    NotWanted,
+    /// Held-back events may change it.
+    Unknown,
+    /// Counting stops at one more than [`MAX_TOTAL`].
+    Counted(i64),
 }
 
 impl CountedPage {
     /// Serializes the page as a response body.
     pub fn to_json(&self) -> Vec<u8> {
-        let lag = self.page.lag.to_json(self.dead_letters, self.is_outdated);
+        let lag = self
+            .page
+            .lag
+            .to_json(self.held.aggregates, self.is_outdated);
         let mut tail = json!({"next_cursor": self.page.next_cursor, "lag": lag});
-        if let Some(counted) = self.counted {
-            tail["total"] = counted.min(i64::from(MAX_TOTAL)).into();
-            tail["total_capped"] = (counted > i64::from(MAX_TOTAL)).into();
+        match self.total {
+            Total::NotWanted => {}
+            Total::Unknown => (tail["total"], tail["total_capped"]) = (json!(null), json!(false)),
+            Total::Counted(counted) => {
+                tail["total"] = counted.min(i64::from(MAX_TOTAL)).into();
+                tail["total_capped"] = (counted > i64::from(MAX_TOTAL)).into();
+            }
         }
         let mut body = Vec::with_capacity(self.page.rows.len() + 160);
         body.extend_from_slice(b"{\"rows\":");
@@ -120,10 +136,22 @@ impl Views {
         if selection.needs_spellings() {
             Box::pin(self.find_spellings(reader.connection(), build, &mut selection)).await?;
         }
-        let mut counted = None;
-        if wants_total {
-            counted = Some(Box::pin(self.count(reader.connection(), build, &selection)).await?);
+        let (mut own, mut held) = (HeldBack::default(), HeldBack::default());
+        if builds.with_letters().next().is_some() {
+            let linked = followed(table, &selection).into_iter().map(|it| it.view);
+            let (rows, linked) = ((view, &selection), (linked.collect(), grants));
+            let found = self.held_back_from_query(reader.connection(), builds, rows, linked);
+            (own, held) = Box::pin(found).await?;
+            (session.set_aside)
+                .map_or(Ok(()), |it| it.refuse(held, builds.lag(self).with(held)))?;
         }
+        let total = match wants_total {
+            false => Total::NotWanted,
+            true if own.aggregates > 0 => Total::Unknown,
+            true => {
+                Total::Counted(Box::pin(self.count(reader.connection(), build, &selection)).await?)
+            }
+        };
         let mut writer = PageWriter::new(table, &selection);
         if links.is_empty() {
             let mut take = |row: Vec<Value>| writer.push(row, &[]);
@@ -143,16 +171,12 @@ impl Views {
         let page = Page {
             rows,
             next_cursor,
-            lag: builds.lag(self),
+            lag: builds.lag(self).with(held),
         };
-        let dead_letters = builds
-            .iter()
-            .map(|it| it.letters.load(Ordering::Relaxed))
-            .sum();
         let page = CountedPage {
             page,
-            counted,
-            dead_letters,
+            total,
+            held,
             is_outdated: builds.is_outdated(),
         };
         Ok((page, cursor))
@@ -389,11 +413,10 @@ mod tests {
                 next_cursor: None,
                 lag: Lag::default(),
             };
-            let counted = Some(counted);
             let body = CountedPage {
                 page,
-                counted,
-                dead_letters: 0,
+                total: Total::Counted(counted),
+                held: HeldBack::default(),
                 is_outdated: false,
             }
             .to_json();

@@ -22,14 +22,13 @@ pub use self::join::{filtered_link, named_links};
 pub use self::walk::MAX_DEPTH;
 use self::walk::Walk;
 use super::links::LinkGrants;
-use super::live::LiveCursor;
+use super::live::Reading;
 use super::page::{Access, MAX_PAGE_BYTES};
 use super::selection::{DEFAULT_LIMIT, Selection, parse_limit, refused};
 use super::views::{Deadlines, Freshness, Pairs, Views, view_table};
 use crate::state::coverage::Coverage;
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
-use crate::store::dead_letters;
 
 /// The query parameters of a grouping. They cannot be confused with filters on a column named `group`, because
 /// `by`, `select`, `having` and `zone` are not filter operators. The same holds for `WALK`.
@@ -178,19 +177,27 @@ impl Items {
     }
 }
 
-/// Returns the first view that has not caught up. An outdated view does not count: its rows are served while it is
+/// Fails at the first view that has not caught up. An outdated view does not count: its rows are served while it is
 /// rebuilt, because otherwise every deployment would take dashboards down.
-fn first_incomplete(entries: &[Arc<Entry>]) -> Option<&'static str> {
+pub(super) fn require_whole(entries: &[Arc<Entry>]) -> Result<(), ViewError> {
     let found = entries.iter().find(|entry| match entry.coverage() {
         Coverage::Whole => false,
         Coverage::Stale => !entry.live().is_outdated(),
         Coverage::Partial => true,
     });
-    found.map(|entry| entry.name)
+    let Some(view) = found.map(|entry| entry.name) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "the view `{view}` has not caught up, so the result of a grouping, a walk or a statement would be incomplete; \
+         /v1/projections/{view} shows its state"
+    );
+    Err(ViewError::Away { reason })
 }
 
 impl Views {
-    /// Runs a grouping or a graph walk, and returns the response body. Dropping the future stops the query.
+    /// Runs a grouping or a graph walk, and returns the response body. Dropping the future stops the query. Fails if
+    /// held-back events may concern it, unless the reader `allows_parked`.
     #[doc(hidden)]
     pub async fn report(
         &self,
@@ -198,10 +205,10 @@ impl Views {
         pairs: &Pairs<'_>,
         fresh: &Freshness,
         access: Access<'_>,
+        allows_parked: bool,
     ) -> Result<Vec<u8>, ViewError> {
-        Ok(Box::pin(self.read_report(view, pairs, fresh, access))
-            .await?
-            .0)
+        let read = self.read_report(view, pairs, fresh, access, allows_parked);
+        Ok(Box::pin(read).await?.body)
     }
 
     /// Returns the report's view and the linked views that it reads, once they are available. It also validates the
@@ -266,27 +273,22 @@ impl Views {
         })
     }
 
-    /// Returns the response body, the live-query cursor of the snapshot that was read, and whether the rows are
-    /// outdated.
     pub(super) async fn read_report(
         &self,
         view: &str,
         pairs: &Pairs<'_>,
         fresh: &Freshness,
         access: Access<'_>,
-    ) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
+        allows_parked: bool,
+    ) -> Result<Reading, ViewError> {
         let grants = access.links.unwrap_or(&LinkGrants::All);
         let deadlines = self.deadlines(fresh);
         let entries = Box::pin(self.report_entries(view, pairs, grants, &deadlines)).await?;
-        let incomplete_before = first_incomplete(&entries);
+        let was_whole = require_whole(&entries);
         let mut session = Box::pin(self.session(&entries, fresh, &deadlines)).await?;
-        if let Some(view) = incomplete_before.or(first_incomplete(&entries)) {
+        if let Err(error) = was_whole.and(require_whole(&entries)) {
             session.reader.finish();
-            let reason = format!(
-                "the view `{view}` has not caught up, so the result of a `group` or `walk` query would be incomplete; \
-                 /v1/projections/{view} shows its state"
-            );
-            return Err(ViewError::Away { reason });
+            return Err(error);
         }
         let (reader, builds) = (&mut session.reader, &session.builds);
         let build = builds.get(view)?;
@@ -306,12 +308,13 @@ impl Views {
             Box::pin(self.run(reader.connection(), "PRAGMA temp_store = FILE; BEGIN")).await?;
         }
         let cursor = builds.cursor(self, reader.connection()).await?;
-        // Count the dead letters in this snapshot, because the cached count may not include another node's writes yet.
-        let mut letters = 0;
-        for entry in &entries {
-            let id = builds.get(entry.name)?.id;
-            let counted = Box::pin(dead_letters::count(reader.connection(), id)).await;
-            letters += counted.map_err(|error| self.failed(error))?;
+        let linked = (joins.iter().map(|it| &*it.view).collect(), grants);
+        let held =
+            self.held_back_from_query(reader.connection(), builds, (view, &selection), linked);
+        let held = Box::pin(held).await?.1.misleads_if(true);
+        (session.set_aside).map_or(Ok(()), |it| it.refuse(held, builds.lag(self).with(held)))?;
+        if !allows_parked {
+            held.refuse_misleading(builds.lag(self).with(held))?;
         }
         Box::pin(self.find_spellings(reader.connection(), build, &mut selection)).await?;
         for join in &mut joins {
@@ -355,9 +358,15 @@ impl Views {
             return Err(refused("limit", reason));
         }
         let is_outdated = session.builds.is_outdated();
-        let lag = session.builds.lag(self).to_json(letters, is_outdated);
+        let lag = session.builds.lag(self).with(held);
+        let lag = lag.to_json(held.aggregates, is_outdated);
         let tail = format!(r#"],"next_cursor":null,"truncated":{truncated},"lag":{lag}}}"#);
         let body = [head.as_bytes(), &items.json, tail.as_bytes()].concat();
-        Ok((body, cursor, is_outdated))
+        Ok(Reading {
+            body,
+            cursor,
+            is_outdated,
+            held,
+        })
     }
 }

@@ -10,6 +10,7 @@ use phalanx_actors::projection::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::held_back::Keys;
 use super::selection::{column_at, is_text, parse_value};
 use crate::state::build::{BuildId, stored_as};
 use crate::state::changes::{Noted, Visibility};
@@ -191,6 +192,19 @@ impl Predicate {
     pub(super) fn accepts(&self, row: &[Value]) -> bool {
         let holds = |it: &Condition| row.get(it.column).is_some_and(|value| it.accepts(value));
         self.0.iter().any(holds)
+    }
+
+    /// The keys that a reader may see; `None` if that depends on another column.
+    pub(super) fn keys(&self) -> Option<Keys> {
+        let mut keys = Keys::default();
+        for condition in &self.0 {
+            if !condition.is_key {
+                return None;
+            }
+            keys.values.extend(condition.values.iter().cloned());
+            (keys.prefixes).extend(condition.ranges.iter().map(|(prefix, _)| prefix.clone()));
+        }
+        Some(keys)
     }
 
     /// The columns whose old and new values [`Self::visibility`] needs for each change.

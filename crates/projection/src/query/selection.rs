@@ -19,6 +19,7 @@ pub use self::options::MAX_OFFSET;
 use self::options::PageOptions;
 use self::terms::Terms;
 pub(super) use self::values::{comparable, is_text, parse_key, parse_typed, parse_value};
+use super::held_back::Keys;
 use super::row_filter::{Predicate, upper_bound};
 use crate::state::build::{BuildId, stored_as};
 use crate::state::error::ViewError;
@@ -223,6 +224,32 @@ impl Selection {
         equal
             .map(|it| vec![(it.column, it.value.clone())])
             .chain(listed)
+    }
+
+    /// The keys that each equality, `[in]`, `[any]` or `[prefix]` filter on the column `key` accepts.
+    pub(super) fn key_filters(&self, key: usize) -> Vec<Keys> {
+        let mut found = Vec::new();
+        for allowed in self.equalities() {
+            if allowed.iter().all(|(column, _)| *column == key) {
+                let values = allowed.into_iter().map(|(_, value)| value).collect();
+                let prefixes = Vec::new();
+                found.push(Keys { values, prefixes });
+            }
+        }
+        let bounds = |operator| {
+            let filters = self.filters.iter();
+            filters.filter(move |it| it.column == key && it.operator == operator)
+        };
+        for from in bounds(Operator::GreaterOrEqual) {
+            if let Value::Text(prefix) = &from.value
+                && let Some(end) = upper_bound(prefix).map(Value::from)
+                && bounds(Operator::Less).any(|to| to.value == end)
+            {
+                let (values, prefixes) = (Vec::new(), vec![from.value.clone()]);
+                found.push(Keys { values, prefixes });
+            }
+        }
+        found
     }
 
     /// Whether the filters accept a missing linked row, all of whose columns count as null.

@@ -15,7 +15,30 @@ use tokio::time::Instant;
 use super::views::{REPLICA_MOVE_TIMEOUT, Views};
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
+use crate::state::lag::{HeldBack, Lag};
 use crate::store::dead_letters;
+
+/// A write that a client has asked for, and that a dead letter keeps out of a view.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SetAside {
+    pub(super) view: &'static str,
+    pub(super) position: Position,
+}
+
+impl SetAside {
+    /// Fails unless the query has ruled out all parked events. With one shard, a cursor or a leader's last position
+    /// looks like a write, and may be anybody's.
+    pub(super) fn refuse(self, held: HeldBack, lag: Lag) -> Result<(), ViewError> {
+        if held.aggregates == 0 {
+            return Ok(());
+        }
+        Err(ViewError::SetAside {
+            view: self.view.to_owned(),
+            position: self.position,
+            lag,
+        })
+    }
+}
 
 impl Views {
     /// Whether a dead letter has kept the event at `position`, or an earlier event of the same transaction, out of the

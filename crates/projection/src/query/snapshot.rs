@@ -8,6 +8,7 @@ use phalanx_actors::projection::{ColumnType, Value};
 use tokio::sync::SemaphorePermit;
 
 use super::live::{LiveCursor, Offsets};
+use super::set_aside::SetAside;
 use super::views::{Deadlines, Freshness, Views};
 use crate::state::build::Build;
 use crate::state::entry::Entry;
@@ -24,6 +25,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Session<'a> {
     pub(super) reader: Interruptible,
     pub(super) builds: Builds,
+    pub(super) set_aside: Option<SetAside>,
     _slot: Option<SemaphorePermit<'a>>,
 }
 
@@ -44,6 +46,12 @@ impl Builds {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Build> {
         self.0.iter().map(|(build, _)| &**build)
+    }
+
+    /// The builds that had dead letters at their positions.
+    pub(super) fn with_letters(&self) -> impl Iterator<Item = (&Build, &Reached)> {
+        let parked = self.0.iter().filter(|(_, reached)| reached.has_letters);
+        parked.map(|(build, reached)| (&**build, reached))
     }
 
     /// The cursor with the exact log positions that the rows of these builds include. `connection` must be in a
@@ -88,10 +96,11 @@ impl Views {
         deadlines: &Deadlines,
     ) -> Result<Session<'a>, ViewError> {
         let (first, others) = entries.split_first().ok_or(ViewError::Unknown)?;
+        let mut set_aside = None;
         for entry in entries {
             self.wait_until_available(entry, deadlines).await;
             self.shown(entry)?;
-            self.reach(entry, fresh, deadlines).await?;
+            set_aside = set_aside.or(self.reach(entry, fresh, deadlines).await?);
         }
         let slot = match &self.0.list_slots {
             Some(slots) => Some(slots.take(first).await?),
@@ -119,6 +128,7 @@ impl Views {
         Ok(Session {
             reader: reader.map_err(|error| self.store_error(error))?,
             builds: Builds(builds),
+            set_aside,
             _slot: slot,
         })
     }
@@ -131,7 +141,13 @@ impl Views {
         build: &Build,
         seen: &Reached,
     ) -> Result<Reached, ViewError> {
-        let reached = Reached::at(self.stored_offsets(reader.connection(), build).await?);
+        let text = "SELECT position, (SELECT shard FROM phalanx_dead_letters WHERE build = ? LIMIT 1) \
+             FROM phalanx_offsets WHERE build = ? ORDER BY shard";
+        let (id, mut connection) = (Value::from(build.id), reader.connection());
+        let rows = connection.rows(text, [&id, &id], &[ColumnType::Integer; 2]);
+        let rows = rows.await.map_err(|error| self.store_error(error))?;
+        let has_letters = rows.iter().any(|row| !row.contains(&Value::Null));
+        let reached = Reached::at(self.numbers(rows)?, has_letters);
         if reached.covers(seen) {
             return Ok(reached);
         }
@@ -170,9 +186,14 @@ impl Views {
         let text = "SELECT position FROM phalanx_offsets WHERE build = ? ORDER BY shard";
         let id = [Value::from(build.id)];
         let rows = connection.rows(text, &id, &[ColumnType::Integer]).await;
-        let number = |row: Vec<Value>| Fields::of(row).number();
-        let offsets = rows.and_then(|rows| rows.into_iter().map(number).collect());
-        offsets.map_err(|error| self.store_error(error))
+        self.numbers(rows.map_err(|error| self.store_error(error))?)
+    }
+
+    /// The number in each row's first column.
+    fn numbers(&self, rows: Vec<Vec<Value>>) -> Result<Vec<u64>, ViewError> {
+        let numbers = rows.into_iter().map(|row| Fields::of(row).number());
+        let numbers: Result<Vec<u64>, sqlx::Error> = numbers.collect();
+        numbers.map_err(|error| self.store_error(error))
     }
 
     /// Returns a connection, the live build, and a lower bound on the offsets that the connection sees.

@@ -20,6 +20,8 @@ use serde::{Deserialize, Serialize};
 use self::fetch::{FetchError, fetch};
 pub use self::rows::{SqlRows, SqlValue};
 use self::statement::Statement;
+use super::held_back::Reach;
+use super::report::require_whole;
 use super::snapshot::Builds;
 use super::views::{Freshness, Views};
 use crate::state::build::Build;
@@ -32,6 +34,9 @@ use crate::store::sql::shown_columns;
 pub struct SqlQuery {
     pub text: String,
     pub values: Vec<SqlValue>,
+    /// Whether the statement may run on views that have parked events.
+    #[serde(default)]
+    pub allows_parked: bool,
 }
 
 impl SqlQuery {
@@ -62,7 +67,16 @@ impl Views {
         let entries = self.named(&words)?;
         let deadlines = self.deadlines(fresh);
         let mut session = Box::pin(self.session(&entries, fresh, &deadlines)).await?;
+        // A result has no lag that could tell of missing rows.
+        require_whole(&entries)?;
         let (reader, builds) = (&mut session.reader, &session.builds);
+        for (build, reached) in builds.with_letters() {
+            let held = self.held_back(reader.connection(), build, reached, Reach::default());
+            let held = Box::pin(held).await?.misleads_if(!query.allows_parked);
+            (session.set_aside)
+                .map_or(Ok(()), |it| it.refuse(held, builds.lag(self).with(held)))?;
+            held.refuse_misleading(builds.lag(self).with(held))?;
+        }
         let tables = self.definitions(builds, &words);
         let text = format!("WITH {tables} SELECT * FROM ({body}) AS result");
 

@@ -21,7 +21,9 @@ use super::live::{LiveSlots, Offsets};
 use super::lookup_batcher::{Answer, CachedSql, LookedUp, LookupOptions, PendingLookup};
 use super::on_demand::OnDemand;
 use super::page::Access;
+use super::row_filter::RowFilter;
 use super::selection::parse_key;
+use super::set_aside::SetAside;
 use crate::pipeline::work::WriterHandle;
 use crate::state::build::Build;
 use crate::state::coverage::Coverage;
@@ -159,21 +161,26 @@ impl Views {
     ) -> Result<FoundRow, ViewError> {
         let is_stale = || self.coverage(view) == Some(Coverage::Stale);
         let was_stale = is_stale();
-        let LookedUp { members, lag, .. } = self.look_up(view, key, fresh).await?;
-        match members {
-            Some(members) => Ok(FoundRow { members, lag }),
-            None if was_stale || is_stale() => Err(ViewError::stale(view)),
-            None => Err(ViewError::NoRow { lag }),
+        let LookedUp {
+            members, lag, held, ..
+        } = self.look_up(view, key, fresh, None).await?;
+        if members.is_none() && (was_stale || is_stale()) {
+            return Err(ViewError::stale(view));
         }
+        held.refuse_misleading(lag)?;
+        let members = members.ok_or(ViewError::NoRow { lag })?;
+        Ok(FoundRow { members, lag })
     }
 
-    /// Like [`Self::row`], but a missing row is not an error, even if the view is stale.
+    /// Like [`Self::row`], but neither a missing row nor a parked event is an error. The caller must still hide a row
+    /// that is not `visible`.
     #[doc(hidden)]
     pub async fn look_up(
         &self,
         view: &str,
         key: &str,
         fresh: &Freshness,
+        visible: Option<Arc<RowFilter>>,
     ) -> Result<LookedUp, ViewError> {
         if let Some(definition) = self.0.on_demand.get(view) {
             return Box::pin(self.fold_row(&definition, key, fresh)).await;
@@ -182,12 +189,16 @@ impl Views {
         let deadlines = self.deadlines(fresh);
         self.wait_until_available(entry, &deadlines).await;
         self.shown(entry)?;
-        self.reach(entry, fresh, &deadlines).await?;
+        let set_aside = self.reach(entry, fresh, &deadlines).await?;
         let options = LookupOptions {
             after: fresh.after.clone(),
-            ..LookupOptions::default()
+            visible,
+            hides_later: true,
+            wants_offsets: false,
         };
-        entry.rows.row(self, entry, key, options).await
+        let found = entry.rows.row(self, entry, key, options).await?;
+        set_aside.map_or(Ok(()), |it| it.refuse(found.held, found.lag))?;
+        Ok(found)
     }
 
     /// Answers the key lookups in `pending`, in order. The rows are at least as recent as those of any earlier read.
@@ -217,7 +228,13 @@ impl Views {
         if needs_transaction {
             self.run(reader.connection(), "BEGIN").await?;
         }
+        let mut held = Vec::new();
         let read = async {
+            if reached.has_letters {
+                let found =
+                    self.held_back_from_rows(reader.connection(), &build, &reached, pending);
+                held = Box::pin(found).await?;
+            }
             if let Some((_, sql)) = known {
                 let found = sql.load(reader.connection(), 0, &wanted, &mut loaded).await;
                 found.map_err(|error| self.failed(error))?;
@@ -244,10 +261,13 @@ impl Views {
             .filter_map(|row| Some((row.key, row.values?)))
             .collect();
         let layout = Layout::of(table);
+        let mut held = held.into_iter();
         let answer = |(key, pending): (Option<Key>, &PendingLookup)| {
+            let (held, is_named) = held.next().unwrap_or_default();
             self.require(&pending.options.after, &build, &reached)?;
             let values = key.and_then(|key| found.get(&key));
             let visible = pending.options.visible.as_ref();
+            let visible = visible.filter(|_| held.aggregates > 0 || !pending.options.hides_later);
             let values =
                 values.filter(|row| visible.is_none_or(|it| it.predicate(table).accepts(row)));
             let members = values.map(|values| {
@@ -255,9 +275,12 @@ impl Views {
                 layout.append_members(&mut members, values);
                 members
             });
+            // A shared row that exists is served with its lag, like a list, or one bad event would refuse all rows.
+            let held = held.misleads_if(is_named || members.is_none());
             Ok(LookedUp {
                 members,
-                lag,
+                lag: lag.with(held),
+                held,
                 is_outdated,
                 offsets: offsets.clone(),
             })
@@ -480,13 +503,14 @@ impl Views {
         self.await_coverage(entry.name, deadlines.until).await;
     }
 
-    /// Waits, without polling, until the view has reached every position in `fresh.after`.
+    /// Waits, without polling, until the view has reached every position in `fresh.after`. Returns the client's write if
+    /// a parked event keeps it out of the rows.
     pub(super) async fn reach(
         &self,
         entry: &Entry,
         fresh: &Freshness,
         deadlines: &Deadlines,
-    ) -> Result<(), ViewError> {
+    ) -> Result<Option<SetAside>, ViewError> {
         if let Some(until) = deadlines.catch_up_until.filter(|_| !*entry.paused.borrow()) {
             self.catch_up(entry, until).await;
         }
@@ -506,19 +530,14 @@ impl Views {
                 });
             }
         }
-        // A single position is assumed to be the client's own write. Fail if the view has not applied that write
-        // because of a dead letter. Several positions are a change stream's cursor, and need no such check.
-        if let [position] = fresh.after.as_slice()
-            && Box::pin(self.is_set_aside(entry, *position, deadlines.until)).await?
-        {
-            let build = entry.live();
-            return Err(ViewError::SetAside {
-                view: entry.name.to_owned(),
-                position: *position,
-                lag: self.lag(&build, &Reached::now(&build)),
-            });
-        }
-        Ok(())
+        // A single position is assumed to be the client's own write. Several positions are a change stream's cursor, and
+        // need no such check.
+        let &[position] = fresh.after.as_slice() else {
+            return Ok(None);
+        };
+        let is_set_aside = Box::pin(self.is_set_aside(entry, position, deadlines.until)).await?;
+        let view = entry.name;
+        Ok(is_set_aside.then_some(SetAside { view, position }))
     }
 
     pub(super) fn check_shard(&self, after: Position) -> Result<(), ViewError> {

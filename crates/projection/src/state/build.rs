@@ -58,6 +58,8 @@ pub(crate) struct Build {
     pub(crate) handled: AtomicU64,
     /// The number of aggregates with a dead letter.
     pub(crate) letters: AtomicU64,
+    /// Changes with the dead letters that this node stores.
+    pub(crate) letters_sum: AtomicU64,
     pub(crate) too_new: TooNew,
     pub(crate) bounds: ReadBounds,
     pub(crate) sharing: Sharing,
@@ -146,6 +148,7 @@ impl Build {
             shards: offsets.into_iter().map(Progress::new).collect(),
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
+            letters_sum: AtomicU64::new(0),
             too_new: TooNew::default(),
             bounds: ReadBounds::default(),
             sharing: Sharing::default(),

@@ -128,8 +128,20 @@ pub enum ViewError {
         view: String,
         /// The event's position.
         position: Position,
-        /// How far the view is behind, not counting the events that dead letters block.
+        /// How far the view is behind.
         lag: Lag,
+    },
+    /// The answer may be wrong, because parked events hold back events that may concern it.
+    #[error(
+        "the answer may be wrong, because the view failed to process an event that may concern it. An operator finds \
+         the cause with `phalanx projections parked VIEW`. To read the rows as they are, send a `Phalanx-Max-Lag` \
+         above `lag.seconds`"
+    )]
+    Parked {
+        /// How far the rows are behind.
+        lag: Lag,
+        /// The number of aggregates whose events are held back.
+        dead_letters: u64,
     },
     /// There is no row with this key.
     #[error("the view has no row with this key")]

@@ -246,7 +246,7 @@ fn from_stored(stream: &str) -> Option<StreamName> {
 }
 
 /// A stream name's stored form; see `SEPARATOR`.
-fn as_stored(stream: &str, is_shared: bool) -> String {
+pub(crate) fn as_stored(stream: &str, is_shared: bool) -> String {
     if is_shared {
         stream.replacen('\0', &SEPARATOR.to_string(), 1)
     } else {

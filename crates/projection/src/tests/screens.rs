@@ -164,7 +164,15 @@ async fn try_sql(
     values: &[SqlValue],
 ) -> Result<SqlRows, ViewError> {
     let (text, values) = (text.to_owned(), values.to_vec());
-    Box::pin(views.sql(&SqlQuery { text, values }, fresh)).await
+    Box::pin(views.sql(
+        &SqlQuery {
+            text,
+            values,
+            allows_parked: false,
+        },
+        fresh,
+    ))
+    .await
 }
 
 async fn sql<T: DeserializeOwned>(

@@ -1,7 +1,7 @@
 //! Restricts a caller to their own rows of a view (`view:NAME?COLUMN=VALUE`).
 //!
-//! A request for a page or a change stream gets a [`RowFilter`], which is forwarded with the query. A request for a single
-//! row gets none: the row is read first, and then shown or hidden.
+//! A request gets a [`RowFilter`], which is forwarded with the query. For a single row it only decides which parked
+//! events count: the row is read first, and then shown or hidden.
 //!
 //! Invariant: a caller sees the union of what its permissions show, so a further one never takes anything away.
 
@@ -39,6 +39,9 @@ pub(super) fn restrict(
         return check(app, caller, need);
     }
     if permission == Permission::ViewRow {
+        if !caller.may(need) {
+            parts.extensions.insert(Arc::new(RowFilter(granted)));
+        }
         return claims::require_read(caller, need);
     }
     let (served, sent) = (

@@ -4,6 +4,7 @@
 //! rows, and a slow client holds no database connection. Invariant: an incomplete download ends in an error.
 
 mod form;
+mod sorted;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,13 +20,14 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use phalanx_actors::replay::ports::BoxFuture;
-use phalanx_projection::{MAX_LIMIT, Pairs, ReportKind, listed};
+use phalanx_projection::{Lag, MAX_LIMIT, Pairs, ReportKind, ViewError, listed};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use self::form::Form;
-use super::set_parameter;
+use self::sorted::Sorted;
 use super::source::view_of;
+use super::{max_lag, set_parameter};
 use crate::api::access::Download;
 use crate::api::app::App;
 use crate::request::connection_state::{Answering, ConnectionState};
@@ -109,17 +111,23 @@ pub(crate) async fn respond(
         let limit = ReportKind::of(&pairs).map_or(MAX_LIMIT.to_string(), |_| "all".to_owned());
         set_parameter(&mut parts, "limit", &limit)?;
     }
+    let view = view_of(asked.uri.path()).unwrap_or_default();
+    let mut sorted = Sorted::of(app, &view, &pairs, &mut parts)?;
     let reply = fetch(parts.clone()).await?;
     if reply.status() != StatusCode::OK {
         return Ok(reply.map(Body::new));
     }
     let (mut head, json) = reply.into_parts();
-    let page = Page::parse(&json)?;
+    let mut page = Page::parse(&json)?;
+    page.refuse_parked(&parts.headers)?;
+    if let Some(sorted) = &mut sorted {
+        sorted.retain_new(&mut page.rows)?;
+    }
     let is_truncated = page.truncated || (has_limit && page.next_cursor.is_some());
     describe(&mut head.headers, form, &page.lag, is_truncated);
     let columns = match page.rows.first() {
         Some(row) => columns_of(row),
-        None => declared_columns(app, &view_of(asked.uri.path()).unwrap_or_default(), &pairs),
+        None => declared_columns(app, &view, &pairs),
     };
     // Column names are identifiers, so they need no escaping.
     let first = Bytes::from(format!(
@@ -146,6 +154,7 @@ pub(crate) async fn respond(
         form,
         columns,
         cursor,
+        sorted,
         answering,
     };
     let rest = stream::try_unfold(rest, |mut rest| async move {
@@ -173,21 +182,29 @@ struct RemainingPages {
     form: Form,
     columns: Vec<String>,
     cursor: Option<String>,
+    sorted: Option<Sorted>,
     answering: Answering,
 }
 
 impl RemainingPages {
     async fn next(&mut self) -> Result<Option<Bytes>, Box<Problem>> {
-        let Some(cursor) = self.cursor.take() else {
+        if let Some(cursor) = self.cursor.take() {
+            set_parameter(&mut self.parts, "cursor", &cursor)?;
+        } else if let Some(parts) = self.sorted.as_mut().and_then(|it| it.second_pass.take()) {
+            self.parts = parts;
+        } else {
             return Ok(None);
-        };
+        }
         self.answering.chunk_consumed();
-        set_parameter(&mut self.parts, "cursor", &cursor)?;
         let reply = (self.fetch)(self.parts.clone()).await?;
         if reply.status() != StatusCode::OK {
             return Err(Box::new(Problem::parse(reply.body())));
         }
-        let page = Page::parse(reply.body())?;
+        let mut page = Page::parse(reply.body())?;
+        page.refuse_parked(&self.parts.headers)?;
+        if let Some(sorted) = &mut self.sorted {
+            sorted.retain_new(&mut page.rows)?;
+        }
         let lines = page.lines(&self.columns, self.form)?;
         let lines = self.app.buffers.answer(lines.into())?;
         self.cursor = page.next_cursor;
@@ -268,6 +285,20 @@ impl<'a> Page<'a> {
     fn parse(json: &'a [u8]) -> Result<Self, Problem> {
         serde_json::from_slice(json)
             .map_err(|error| Problem::new(Code::Internal, error.to_string()))
+    }
+
+    /// A file passes for complete, so it may lack held-back events only within the request's bound on the lag.
+    fn refuse_parked(&self, request: &HeaderMap) -> Result<(), ViewError> {
+        let member = |name: &str| self.lag.get(name).map_or("", |it| it.get());
+        let dead_letters = member("dead_letters").parse().unwrap_or(0);
+        if dead_letters == 0 || max_lag::is_sent(request) {
+            return Ok(());
+        }
+        let lag = Lag {
+            events: member("events").parse().unwrap_or(0),
+            seconds: member("seconds").parse().unwrap_or(0.0),
+        };
+        Err(ViewError::Parked { lag, dead_letters })
     }
 
     fn lines(&self, columns: &[String], form: Form) -> Result<String, Problem> {

@@ -1,6 +1,7 @@
 //! `Phalanx-Max-Lag`: refuses an answer that may be older than the client accepts.
 //!
-//! The receiving node checks the response, so the bound holds whichever member read the rows.
+//! The receiving node checks the response, so the bound holds whichever member read the rows. That member only asks
+//! whether there is a bound: without one, it refuses an answer that parked events make misleading.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,11 +23,20 @@ use crate::response::problem::Problem;
 pub(super) const HEADER: &str = "Phalanx-Max-Lag";
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct MaxLag(Duration);
+pub(crate) struct MaxLag {
+    most: Duration,
+    /// Whether the client's own write may be among the parked events, with nobody to notice.
+    refuses_parked: bool,
+}
 
 #[derive(Deserialize)]
 struct WithLag {
     lag: Value,
+}
+
+/// Whether a request has a bound, which then decides whether parked events are too old.
+pub(super) fn is_sent(headers: &HeaderMap) -> bool {
+    headers.contains_key("phalanx-max-lag")
 }
 
 impl MaxLag {
@@ -36,7 +46,10 @@ impl MaxLag {
             return Ok(None);
         };
         match (value.to_str().ok().and_then(duration::parse), values.next()) {
-            (Some(max), None) => Ok(Some(Self(max))),
+            (Some(most), None) => Ok(Some(Self {
+                most,
+                refuses_parked: false,
+            })),
             _ => Err(Problem::header(
                 HEADER,
                 "`Phalanx-Max-Lag` must be a single duration such as 5s or 250ms",
@@ -47,11 +60,13 @@ impl MaxLag {
     /// Guards against undetected lag: a node that is cut off from the cluster reports no lag until it notices, which
     /// can take `isolation_delay`. If the allowed lag is shorter than that, this adds each leader's committed position
     /// to the request's `after`, so that the query has to wait for those positions.
-    pub(crate) async fn confirm(self, app: &App, parts: &mut Parts) -> Result<(), Problem> {
-        if self.0 >= app.router.isolation_delay() {
+    pub(crate) async fn confirm(&mut self, app: &App, parts: &mut Parts) -> Result<(), Problem> {
+        if self.most >= app.router.isolation_delay() {
             return Ok(());
         }
         let (fresh, ..) = freshness(app, parts)?;
+        // The view looks for a parked event only at a single position, and these replace it.
+        self.refuses_parked = fresh.after.len() == 1;
         let wait = fresh.wait.max(DEFAULT_WAIT);
         let heads =
             try_join_all((0..app.router.shards()).map(|shard| app.router.head(shard, wait)));
@@ -68,7 +83,7 @@ impl MaxLag {
         set_parameter(parts, "after", &after.join(","))
     }
 
-    /// Fails with `view-behind` if the response reports too much lag, or dead letters. Only a 200 or a `row-not-found`
+    /// Fails with `view-behind` if the response reports too much lag. Only a 200 or a `row-not-found`
     /// is checked.
     pub(crate) fn check(self, answered: &Answered, is_stale: bool) -> Result<(), Problem> {
         let lag = match answered {
@@ -86,10 +101,14 @@ impl MaxLag {
     pub(super) fn check_lag(self, lag: Value, is_stale: bool) -> Result<(), Problem> {
         let seconds = lag["seconds"].as_f64().unwrap_or(f64::INFINITY);
         let cause = match lag["dead_letters"].as_u64() {
-            _ if seconds > self.0.as_secs_f64() => &format!("the view is {seconds:.3} s behind"),
+            Some(1..) if seconds > self.most.as_secs_f64() => {
+                &format!("the view has parked events, and is {seconds:.3} s behind")
+            }
+            _ if seconds > self.most.as_secs_f64() => &format!("the view is {seconds:.3} s behind"),
             _ if is_stale && seconds == 0.0 => "the view has not caught up, and its lag is unknown",
-            Some(0) => return Ok(()),
-            _ => "the view has parked events",
+            // A member of protocol 11 does not count held-back events.
+            Some(1..) if self.refuses_parked || lag["events"] == 0 => "the view has parked events",
+            _ => return Ok(()),
         };
         Err(behind(cause).with("lag", lag))
     }

@@ -48,11 +48,11 @@ fn add_projections(components: &mut Components) {
     });
     let about = "One group of rows: its key values, and the results of `group[select]` by column.";
     components.add("Group", described(object(&["by"], group), about));
-    let age = "The age of the oldest unprocessed event. A disconnected node reports at least the time since it lost contact.";
+    let age = "The age of the oldest unprocessed event, in a view's response also of a parked one. A disconnected node reports at least the time since it lost contact.";
     let lag = json!({
-        "events": described(integer(), "Committed events that are not in the rows yet."),
+        "events": described(integer(), "An upper bound on the committed events that are not in the rows yet."),
         "seconds": described(number.clone(), age),
-        "dead_letters": described(integer(), "In a view's response: the number of aggregates whose newest events are missing from the rows."),
+        "dead_letters": described(integer(), "In a view's response: the number of aggregates whose parked events may concern the query."),
         "outdated": {"type": "boolean", "description": "In a view's response: whether a rebuild will replace the rows, usually because older code wrote them."},
     });
     components.add(

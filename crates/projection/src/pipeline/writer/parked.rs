@@ -92,6 +92,7 @@ impl Parked {
     /// Publishes the committed dead-letter counts.
     pub(crate) fn publish(&self, build: &Build) {
         build.letters.store(self.digest.rows, Ordering::Relaxed);
+        build.letters_sum.store(self.digest.sum, Ordering::Relaxed);
         build.too_new.letters.store(self.too_new, Ordering::Relaxed);
     }
 

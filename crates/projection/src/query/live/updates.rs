@@ -25,8 +25,8 @@ const MAX_SCAN_BYTES: usize = 1 << 20;
 /// How far a caller has followed a view's changes. The caller passes it to the next poll.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Changes whenever every result for the view may have become invalid: after a rebuild, a dead-letter retry or a
-    /// change to a linked view's rows, or when a different node answers the poll.
+    /// Changes whenever every result for the view may have become invalid: after a rebuild, a change to the dead
+    /// letters or to a linked view's rows, or when a different node answers the poll.
     epoch: Vec<u64>,
     /// The number of the next entry to read from the view's buffer of recent changes.
     next: u64,
@@ -105,7 +105,8 @@ impl Views {
             let is_stale = entry.coverage() == Coverage::Stale;
             health.lag_events = lag.events.max(health.lag_events);
             health.lag_seconds = lag.seconds.max(health.lag_seconds);
-            health.dead_letters += build.letters.load(Ordering::Relaxed);
+            let letters = build.letters.load(Ordering::Relaxed);
+            health.dead_letters += letters;
             health.is_paused |= entry.is_paused();
             health.is_stale |= is_stale;
             health.is_outdated |= build.needs_rebuild();
@@ -114,6 +115,8 @@ impl Views {
                 recent.epoch,
                 u64::from(is_stale),
                 u64::from(health.is_outdated),
+                letters,
+                build.letters_sum.load(Ordering::Relaxed),
             ]);
             match own {
                 Some(_) => epoch.push(recent.next),

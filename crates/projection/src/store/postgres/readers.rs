@@ -53,7 +53,7 @@ impl ReaderPool {
     /// Opens a database snapshot in which the view's offsets are at least those that this node has already seen. Closes
     /// any session that returns older offsets.
     pub(crate) async fn snapshot(&self, build: Option<&Build>) -> Result<Snapshot, StoreError> {
-        let seen = build.map_or(Reached::at(Vec::new()), Reached::now);
+        let seen = build.map_or(Reached::at(Vec::new(), false), Reached::now);
         // Every pooled session may be stale. Allow one attempt for each of them, plus one for a new session.
         for _ in 0..=self.pool.size() {
             let mut session = Box::pin(self.session()).await?;
@@ -119,7 +119,8 @@ impl Session {
         // Without bound values, both statements share a round trip.
         let text = format!(
             "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_is_in_recovery(), \
-             ARRAY(SELECT position FROM phalanx_offsets WHERE build = {build} ORDER BY shard)"
+             ARRAY(SELECT position FROM phalanx_offsets WHERE build = {build} ORDER BY shard), \
+             EXISTS (SELECT 1 FROM phalanx_dead_letters WHERE build = {build})"
         );
         let found = sqlx::raw_sql(AssertSqlSafe(text)).fetch_one(&mut *self.connection);
         let row = answered(found).await;
@@ -129,7 +130,7 @@ impl Session {
         self.is_reusable = !row.try_get::<bool, _>(0)?;
         let offsets: Vec<i64> = row.try_get(1)?;
         let offsets = offsets.into_iter().map(|at| u64::try_from(at).unwrap_or(0));
-        Ok(Reached::at(offsets.collect()))
+        Ok(Reached::at(offsets.collect(), row.try_get(2)?))
     }
 }
 

@@ -180,7 +180,7 @@ impl Site {
             .collect();
         let views = self.projections.views();
         let body = match ReportKind::of(&pairs) {
-            Some(_) => Box::pin(views.report("facts", &pairs, fresh, access)).await?,
+            Some(_) => Box::pin(views.report("facts", &pairs, fresh, access, false)).await?,
             None => Box::pin(views.page("facts", &pairs, fresh, access))
                 .await?
                 .to_json(),

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx_projection::LiveCursor;
+use phalanx_projection::{HeldBack, LiveCursor};
+use tokio::time::Instant;
 
 use crate::api::views::etag;
 use crate::request::buffers::Buffers;
@@ -17,6 +18,8 @@ pub(super) struct Answer {
     pub(super) hash: u128,
     pub(super) cursor: LiveCursor,
     pub(super) is_outdated: bool,
+    held: Option<HeldBack>,
+    read_at: Instant,
 }
 
 impl Answer {
@@ -28,6 +31,7 @@ impl Answer {
         mut body: Vec<u8>,
         cursor: LiveCursor,
         is_outdated: bool,
+        held: Option<HeldBack>,
         buffers: &Arc<Buffers>,
     ) -> Result<Self, Problem> {
         // A JSON column may have line breaks between its tokens, which would cut the server-sent event short.
@@ -39,6 +43,23 @@ impl Answer {
             hash: etag::hash(&body),
             cursor,
             is_outdated,
+            held,
+            read_at: Instant::now(),
         })
+    }
+
+    /// What parked events keep out of the result, with their present age. `None` if its member did not say.
+    pub(super) fn held(&self) -> Option<HeldBack> {
+        let mut held = self.held?;
+        if held.aggregates > 0 {
+            held.seconds += self.read_at.elapsed().as_secs_f64();
+        }
+        Some(held)
+    }
+
+    /// Whether a subscriber that has `other` needs no message at once.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        let parked = |answer: &Self| answer.held.map(|it| (it.aggregates, it.is_misleading));
+        self.hash == other.hash && parked(self) == parked(other)
     }
 }

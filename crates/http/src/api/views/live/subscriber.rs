@@ -126,8 +126,26 @@ impl Subscriber {
         if snapshot.delay >= MAX_FOLLOWING_LAG {
             snapshot.health.lag_seconds += snapshot.delay.as_secs_f64();
         }
+        let health = &mut snapshot.health;
+        match snapshot.answer.as_ref().map(Answer::held) {
+            Some(Some(held)) => {
+                let (events, seconds) = (health.lag_events, health.lag_seconds);
+                let lag = Lag { events, seconds }.with(held);
+                (health.lag_events, health.lag_seconds) = (lag.events, lag.seconds);
+                health.dead_letters = held.aggregates;
+                if self.max_lag.is_none() {
+                    // Unlike a request, the query goes on by itself once the events are applied.
+                    let refused = held.refuse_misleading(lag);
+                    refused.map_err(|error| Problem::from(error).retryable(true))?;
+                }
+            }
+            // A member of protocol 11 only counts the parked events of the whole view.
+            Some(None) => {}
+            // Only a result tells which of them concern the query.
+            None => health.dead_letters = 0,
+        }
         if let Some(max_lag) = self.max_lag {
-            max_lag.check_lag(lag_of(snapshot.health), snapshot.health.is_stale)?;
+            max_lag.check_lag(lag_of(*health), health.is_stale)?;
         }
         Ok(snapshot)
     }

@@ -188,6 +188,7 @@ impl Topic {
             result.body,
             result.cursor,
             result.is_outdated,
+            result.held,
             &self.app.live.buffers,
         )?;
         Ok((answer, result.interest))
@@ -272,7 +273,7 @@ impl State {
             query.invalidate();
         }
         let is_same =
-            matches!((&query.answer, &answer), (Some(Ok(old)), Ok(new)) if old.hash == new.hash);
+            matches!((&query.answer, &answer), (Some(Ok(old)), Ok(new)) if old.is_same(new));
         query.answer = Some(answer);
         for (id, wakeup) in &query.subscriptions {
             if !is_same || self.waiting.contains_key(id) {

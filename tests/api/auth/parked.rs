@@ -1,0 +1,255 @@
+//! A parked event refuses the answers that it would falsify, and no others.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use harness::cluster::Cluster;
+use harness::http::{Client, Request, Response};
+use harness::live::{self, Live};
+use harness::postgres::Postgres;
+use harness::{client, skipped, temp_dir, wait};
+use serde_json::{Value, json};
+
+use super::{SOON, Secured, block, by, ids, policy};
+use crate::cases::assert_problem;
+
+/// A jar cannot take more than 1,000 cents, in any view but `shelves`.
+const MODULE: &str = r#"
+const schema = {type: "object", properties: {owner: {type: "string"}, cents: {type: "integer"}}, required: ["owner", "cents"]};
+const checked = (cents) => { if (cents > 1000) throw new Error("too much"); return cents; };
+const columns = {id: "text", owner: "text", cents: "integer"};
+const adding = (keyOf) => ({jar: {Filled: ({owner, cents}, meta, rows) => {
+  const id = keyOf(meta.id, owner);
+  rows.put({id, owner, cents: (rows.get(id)?.cents ?? 0) + checked(cents)});
+}}});
+export default {
+  api: 3,
+  aggregates: {jar: {
+    initial: {owner: "", cents: 0},
+    commands: {Fill: {schema, decide: (_state, data) => [{type: "Filled", data}]}},
+    events: {Filled: {schema, evolve: (state, {owner, cents}) => ({owner, cents: state.cents + cents})}},
+  }},
+  views: {
+    jars: {from: "jar", key: "id", columns, row: ({owner, cents}) => ({owner, cents: checked(cents)})},
+    fills: {scope: "aggregate", key: "id", columns, on: adding((id) => `${id}/all`)},
+    owners: {key: "id", columns, on: adding((_id, owner) => owner)},
+    shelves: {from: "jar", key: "id", columns, links: {jar: {column: "id", view: "jars"}}},
+  },
+};"#;
+
+const SUM: &str = "group[select]=sum:cents";
+
+/// Each caller may read the jars of a tenant, or those of an owner.
+fn jar_policy() -> String {
+    let filters = [
+        ("acme", "id=acme!*"),
+        ("globex", "id=globex!*"),
+        ("ann", "owner=ann"),
+        ("bob", "owner=bob"),
+    ];
+    let role = |(name, filter): (&str, &str)| {
+        let allow = ["jars", "fills", "shelves"].map(|view| format!("view:{view}?{filter}"));
+        format!("[roles.{name}]\nallow = {allow:?}\n{}", block(name, name))
+    };
+    policy() + &filters.map(role).concat()
+}
+
+fn deploy(http: &mut Client, source: &str) {
+    let request = Request::new("PUT", "/v1/modules/jars").header("Content-Type", "text/javascript");
+    client::expect_success(http, &by("root", request.body(source)));
+}
+
+fn fill(http: &mut Client, jar: &str, owner: &str, cents: i64) -> String {
+    let body = json!({"owner": owner, "cents": cents}).to_string();
+    let request = Request::command("jar", jar, "Fill", body);
+    let key = rand::random::<u64>().to_string();
+    client::store(http, &by("root", request.key(&key)))
+}
+
+fn get(caller: &str, target: &str) -> Request {
+    by(caller, Request::get(&format!("/v1/views/{target}")))
+}
+
+fn within(lag: &str, request: &Request) -> Request {
+    request.clone().header("Phalanx-Max-Lag", lag)
+}
+
+/// Ann's jar `acme!a` gets 1, then 1,001 which is parked, then 1. Bob's jar `globex!b` gets 5.
+fn park(http: &mut Client) {
+    deploy(http, MODULE);
+    fill(http, "globex!b", "bob", 5);
+    for cents in [1, 1001, 1] {
+        fill(http, "acme!a", "ann", cents);
+    }
+    // This waits until the node has heard of all events.
+    client::expect_success(http, &within("0s", &get("root", "shelves")));
+    for view in ["jars", "fills", "owners"] {
+        let status = by("root", Request::get(&format!("/v1/projections/{view}")));
+        wait::until("the view has passed all events", SOON, || {
+            (http.send(&status).json()["lag"]["events"] == 0).then_some(())
+        });
+    }
+}
+
+#[track_caller]
+fn assert_parked(answer: &Response) {
+    assert_problem(answer, 504, "view-behind");
+    let lag = &answer.json()["lag"];
+    assert_eq!(lag["dead_letters"], 1, "{lag}");
+    assert!(lag["events"].as_u64() > Some(0) && lag["seconds"].as_f64() > Some(0.0));
+}
+
+/// Runs `test` with a parked event in SQLite, in PostgreSQL, and at a node that forwards its queries.
+fn everywhere(test: impl Fn(&mut Client, SocketAddr)) {
+    let postgres = Postgres::shared().map_err(|why| skipped("parked events in PostgreSQL", &why));
+    let postgres = postgres.ok().map(|it| it.url(&it.database()));
+    for store in ["sqlite"].into_iter().chain(postgres.as_deref()) {
+        let site = Secured::with_policy(&jar_policy(), |it| it.set("PROJECTIONS__STORE", store));
+        let http = &mut site.node.client();
+        park(http);
+        test(http, site.node.address);
+    }
+    let directory = temp_dir();
+    let file = directory.path().join("policy.toml");
+    fs::write(&file, jar_policy()).unwrap();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| harness::load::patient(setup).set("AUTH__POLICY_FILE", file.display()));
+    for setup in &mut cluster.setups[1..] {
+        *setup = setup.clone().set("NODE__ROLES", "command,gateway");
+    }
+    cluster.start_all();
+    park(&mut cluster.client(1));
+    test(&mut cluster.client(2), cluster.address(2));
+}
+
+#[test]
+fn a_parked_event_counts_in_the_lag_and_refuses_what_it_would_falsify() {
+    everywhere(|http, _| {
+        for request in [
+            get("root", "jars/acme!a"),
+            get("acme", "fills/acme!a%2Fall"),
+            get("ann", "fills/acme!a%2F9"),
+            get("root", "owners/nobody"),
+            get("root", &format!("jars?{SUM}")),
+            get("acme", &format!("jars?{SUM}")),
+            get("ann", &format!("fills?{SUM}")),
+            // The jar has no row in a view of its state, so it may be anybody's.
+            get("bob", &format!("jars?{SUM}")),
+            get("root", &format!("owners?id=bob&{SUM}")),
+            get("root", &format!("fills?id[prefix]=acme!a/&{SUM}")),
+            get("root", "shelves?group[select]=sum:jar.cents"),
+            get("root", "fills?walk[edge]=id,owner&walk[from]=x"),
+            get("root", "jars").header("Accept", "text/csv"),
+            get("root", &format!("jars?{SUM}")).header("Accept", "text/csv"),
+        ] {
+            let answer = http.send_once(&request);
+            assert_parked(&answer);
+            assert_eq!(answer.json()["retryable"], false);
+            assert_parked(&http.send_once(&within("1ms", &request)));
+            let allowed = http.send_once(&within("1h", &request));
+            assert!(matches!(allowed.status, 200 | 404), "{}", allowed.text());
+        }
+        let page = http.send(&get("root", "fills?page[count]=true"));
+        assert_eq!(ids(&page), ["acme!a/all", "globex!b/all"]);
+        assert_eq!(page.json().get("total"), Some(&Value::Null));
+        let shared = http.send(&get("root", "owners/bob"));
+        for lag in [&page.json()["lag"], &shared.json()["lag"]] {
+            assert_eq!(lag["dead_letters"], 1);
+            assert!(lag["events"].as_u64() >= Some(2), "{lag}");
+            assert!(lag["seconds"].as_f64() > Some(0.0), "{lag}");
+        }
+        let linking = http.send(&get("root", "shelves?page[with]=jar&page[count]=true"));
+        assert_eq!(linking.json()["total"], 2);
+        assert_eq!(linking.json()["lag"]["dead_letters"], 1);
+    });
+}
+
+#[test]
+fn a_parked_event_leaves_other_keys_and_callers_their_answers() {
+    everywhere(|http, _| {
+        let mut answers = |request: Request, pointer: &str, value: Value| {
+            for request in [within("0s", &request), request] {
+                let answer = http.send(&request).json();
+                assert_eq!(answer.pointer(pointer), Some(&value), "{answer}");
+                assert_eq!(answer["lag"]["dead_letters"], 0, "{answer}");
+            }
+        };
+        answers(get("root", "jars/globex!b"), "/cents", json!(5));
+        for (caller, row) in [
+            ("root", "jars/acme!"),
+            ("globex", "jars/acme!a"),
+            ("bob", "fills/acme!a%2Fall"),
+        ] {
+            answers(get(caller, row), "/code", json!("row-not-found"));
+        }
+        for (caller, query) in [
+            ("root", "jars?id=globex!b&"),
+            ("root", "jars?id[in]=globex!b,acme!&"),
+            ("root", "jars?id[prefix]=globex!&"),
+            ("root", "fills?id[prefix]=globex!b/&"),
+            ("globex", "jars?"),
+            ("bob", "fills?"),
+        ] {
+            let read = |rest: &str| get(caller, &format!("{query}{rest}"));
+            answers(read(SUM), "/groups/0/sum/cents", json!(5));
+            answers(read("page[count]=true"), "/total", json!(1));
+        }
+        let linked = get("globex", "shelves?group[select]=sum:jar.cents");
+        answers(linked, "/groups/0/sum/jar.cents", json!(5));
+        let csv = get("globex", "jars").header("Accept", "text/csv");
+        assert_eq!(
+            http.send_once(&csv).text(),
+            "id,owner,cents\r\nglobex!b,bob,5\r\n"
+        );
+    });
+}
+
+#[test]
+fn a_position_of_a_parked_event_refuses_only_the_queries_that_it_concerns() {
+    let site = Secured::with_policy(&jar_policy(), |it| it.set("CLUSTER__SHARDS", 1));
+    let http = &mut site.node.client();
+    park(http);
+    let after = format!("after={}", fill(http, "acme!a", "ann", 1));
+    let own = get("acme", &format!("fills?{after}"));
+    assert_parked(&http.send_once(&own));
+    assert_parked(&http.send_once(&within("1h", &own)));
+    for request in [
+        get("globex", &format!("fills?{after}")),
+        get("root", &format!("jars/globex!b?{after}")),
+        within("0s", &get("root", "jars/globex!b")),
+    ] {
+        let answer = http.send(&request);
+        assert_eq!(answer.status, 200, "{}", answer.text());
+    }
+}
+
+#[test]
+fn live_queries_follow_parked_events_as_they_come_and_go() {
+    everywhere(|http, address| {
+        let queries = json!({
+            "sum": format!("/v1/views/jars?{SUM}"),
+            "row": "/v1/views/fills/globex!b%2Fall",
+            "list": "/v1/views/fills?page[count]=true",
+        });
+        let request = |caller| by(caller, live::request(&queries, &json!({})));
+        let [mut acme, mut globex] = ["acme", "globex"].map(|it| Live::send(address, &request(it)));
+        acme.expect("sum", "/problem/code", "view-behind");
+        let list = acme.expect("list", "/result/total", Value::Null);
+        assert_eq!(list["lag"]["dead_letters"], 1, "{list}");
+        globex.expect("sum", "/result/groups/0/sum/cents", 5);
+        globex.expect("row", "/result/cents", 5);
+        globex.expect("list", "/result/total", 1);
+        let mut patient = Live::send(address, &within("1h", &request("root")));
+        patient.expect("sum", "/result/groups/0/sum/cents", 5);
+
+        // This event changes no row of `fills`.
+        fill(http, "globex!b", "bob", 1001);
+        globex.expect("row", "/problem/code", "view-behind");
+        globex.expect("list", "/result/total", Value::Null);
+        let skip = Request::post("/v1/projections/fills/dead-letters/skip", "{}");
+        client::expect_success(http, &by("root", skip));
+        globex.expect("row", "/result/cents", 5);
+        deploy(http, &MODULE.replace("> 1000", "> 9000"));
+        acme.expect("sum", "/result/groups/0/sum/cents", 1003);
+    });
+}
