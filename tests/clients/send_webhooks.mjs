@@ -65,7 +65,7 @@ for (const [inbox, signer] of Object.entries(signers)) {
     await send(inbox, { ...headers, Delivery: "2" }),
     await send(inbox, { ...headers, Delivery: "3", Topic: "Remind" }),
   ];
-  assert.deepEqual([inbox, ...outcomes], [inbox, 401, 401, 401, "accepted", "accepted", "conflict", "accepted"]);
+  assert.deepEqual([inbox, ...outcomes], [inbox, 401, 401, 401, "accepted", "accepted", 409, "accepted"]);
 }
 
 const timestamp = Math.floor(Date.now() / 1000);

@@ -12,7 +12,7 @@ fn deposit(account: &str, amount_cents: i64, commands: &mut Commands) {
         amount_cents,
         reference: None,
     };
-    commands.send::<Account>(account, command);
+    commands.send_retryable::<Account>(account, command, &[]);
 }
 
 /// A record's value is an amount in four bytes, and a tombstone counts as one cent.

@@ -97,17 +97,17 @@ impl Inbox for Tests {
         match event {
             TestEvent::Pay { payments } => {
                 for (account, amount) in payments {
-                    commands.send::<Account>(&account, deposit(amount));
+                    commands.send_retryable::<Account>(&account, deposit(amount), &[]);
                 }
             }
             TestEvent::Take { number } => {
-                commands.send::<Account>("a", deposit(number.into()));
-                commands.send::<Fragile>("f", FragileCommand::Take { number });
+                commands.send_retryable::<Account>("a", deposit(number.into()), &[]);
+                commands.send_retryable::<Fragile>("f", FragileCommand::Take { number }, &[]);
             }
             TestEvent::Subject {} => {
                 match (&attributes.subject, attributes.extensions.get("cents")) {
                     (Some(id), Some(cents)) => {
-                        commands.send::<Account>(id, deposit(cents.parse().unwrap()))
+                        commands.send_retryable::<Account>(id, deposit(cents.parse().unwrap()), &[])
                     }
                     _ => commands.refuse("it needs a subject and cents"),
                 }
@@ -119,7 +119,7 @@ impl Inbox for Tests {
                     to,
                     amount_cents: 1,
                 };
-                commands.send::<Transfer>("t", start);
+                commands.send_retryable::<Transfer>("t", start, &[]);
             }
             TestEvent::Early {} => {
                 let early = [AccountRejection::AccountNotOpen];
@@ -127,7 +127,11 @@ impl Inbox for Tests {
             }
             TestEvent::Panic {} => panic!("a bug"),
             TestEvent::Impure {} => {
-                commands.send::<Account>("a", deposit(CALLS.fetch_add(1, Ordering::Relaxed)));
+                commands.send_retryable::<Account>(
+                    "a",
+                    deposit(CALLS.fetch_add(1, Ordering::Relaxed)),
+                    &[],
+                );
             }
         }
     }
@@ -254,11 +258,12 @@ fn a_node_does_not_start_with_two_inboxes_of_one_name() {
 fn the_test_kit_passes_what_is_true_and_fails_on_anything_else() {
     const PAY: &str = r#"{"payments": [["a", 1], ["b", 2]]}"#;
     let when = |event_type: &str, data: &str| testkit::receiving::<Tests>().when(event_type, data);
-    let only_a = |commands: &mut inbox::Commands| commands.send::<Account>("a", deposit(1));
+    let only_a =
+        |commands: &mut inbox::Commands| commands.send_retryable::<Account>("a", deposit(1), &[]);
     when("pay", PAY)
         .then(|commands| {
             only_a(commands);
-            commands.send::<Account>("b", deposit(2));
+            commands.send_retryable::<Account>("b", deposit(2), &[]);
         })
         .when("pay", r#"{"payments": 1}"#)
         .then_refused("invalid type")
@@ -276,7 +281,10 @@ fn the_test_kit_passes_what_is_true_and_fails_on_anything_else() {
         &|| when("other", "{}").then(|_| {}),
         &|| when("subject", "{}").then_refused("other words"),
         &|| when("panic", "{}").then_refused("a bug"),
-        &|| when("impure", "{}").then(|commands| commands.send::<Account>("a", deposit(0))),
+        &|| {
+            when("impure", "{}")
+                .then(|commands| commands.send_retryable::<Account>("a", deposit(0), &[]))
+        },
     ];
     for (place, test) in wrong.into_iter().enumerate() {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(test));
@@ -298,7 +306,7 @@ impl inbox::JsonInbox for Plain {
     }
 
     fn map(body: Self::Body, _: &inbox::Headers, commands: &mut inbox::Commands) {
-        commands.send::<Account>("a", deposit(body["cents"]));
+        commands.send_retryable::<Account>("a", deposit(body["cents"]), &[]);
     }
 }
 
@@ -310,6 +318,7 @@ fn a_json_inbox_applies_each_id_once() {
     for (id, body, status) in [
         ("1", r#"{"cents": 1}"#, 200),
         ("1", r#"{"cents": 1}"#, 200),
+        ("1", r#"{"cents": 9}"#, 409),
         ("%31", r#"{"cents": 2}"#, 200),
         ("", r#"{"cents": 3}"#, 400),
         ("4", r#"{"cents": "4"}"#, 400),

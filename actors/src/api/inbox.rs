@@ -45,13 +45,13 @@ use crate::format::variant;
 ///
 ///     fn map(event: ShopEvent, _: &inbox::Attributes, commands: &mut inbox::Commands) {
 ///         let ShopEvent::Sold { seat } = event;
-///         commands.send::<Seat>(&seat, SeatCommand::Reserve {});
+///         commands.send_retryable::<Seat>(&seat, SeatCommand::Reserve {}, &[]);
 ///     }
 /// }
 ///
 /// testkit::receiving::<Shop>()
 ///     .when("ticket.sold", r#"{"seat": "12a"}"#)
-///     .then(|commands| commands.send::<Seat>("12a", SeatCommand::Reserve {}));
+///     .then(|commands| commands.send_retryable::<Seat>("12a", SeatCommand::Reserve {}, &[]));
 /// ```
 pub trait Inbox: Debug + Send + Sync + 'static {
     /// The last segment of the inbox's URL, in `snake_case`. Idempotency keys include it, so renaming resets
@@ -193,8 +193,8 @@ impl Attributes {
 /// Collects the commands that one event maps to. If any has an error, such as an invalid id, none is sent.
 #[derive(Debug)]
 pub struct Commands {
-    /// Target, command and retryable rejection codes.
-    pub(crate) list: Vec<(StreamName, JsonCommand, Vec<String>)>,
+    /// Target, command and retryable rejection codes. Only a module can leave the codes out.
+    pub(crate) list: Vec<(StreamName, JsonCommand, Option<Vec<String>>)>,
     pub(crate) mistake: Option<CommandsError>,
 }
 
@@ -215,22 +215,14 @@ impl Commands {
     }
 
     /// Sends a command to the aggregate of type `T` with this id. Commands for one aggregate run in order, and a
-    /// rejection does not stop the later ones.
+    /// final rejection does not stop the later ones.
+    ///
+    /// `rejections` lists those that only mean "too early". For them nothing is stored, the sender gets 503, and the
+    /// command is decided again when the sender retries. The request's later commands for that aggregate wait until
+    /// then. Any other rejection is final. Rejections are compared by their variant; their fields do not matter.
     ///
     /// A command's idempotency key includes its index among the event's commands for that aggregate. So if you change
     /// the mapping, add new commands only after the existing ones.
-    pub fn send<T: Aggregate>(&mut self, id: &str, command: T::Command)
-    where
-        T::Command: Serialize,
-    {
-        self.send_retryable::<T>(id, command, &[]);
-    }
-
-    /// Like [`Self::send`], but the listed `rejections` are not final: nothing is stored, the sender gets 503, and the
-    /// command is decided again when the sender retries. The request's later commands for that aggregate wait until
-    /// then.
-    ///
-    /// Rejections are compared by their variant; their fields do not matter.
     pub fn send_retryable<T: Aggregate>(
         &mut self,
         id: &str,
@@ -242,7 +234,7 @@ impl Commands {
         let code = |it: &T::Rejection| variant::code_and_fields(it).map(|(code, _)| code);
         let codes: Result<Vec<String>, _> = rejections.iter().map(code).collect();
         match (delivery::<T>(id, &command), codes) {
-            (Ok(sent), Ok(codes)) => self.list.push((sent.target, sent.command, codes)),
+            (Ok(sent), Ok(codes)) => self.list.push((sent.target, sent.command, Some(codes))),
             (Err(error), _) => _ = self.mistake.get_or_insert(CommandsError::Command(error)),
             (_, Err(error)) => _ = self.mistake.get_or_insert(CommandsError::Rejection(error)),
         }
@@ -251,14 +243,11 @@ impl Commands {
     /// Sends a transaction, which must be registered on the node. If a request leads to any transaction, all of its
     /// commands and transactions run in order.
     ///
+    /// Rejections with one of the `codes` are [not final](Self::send_retryable). They may be the transaction's own, or
+    /// those of its commands.
+    ///
     /// A transaction's idempotency key includes its index among the event's transactions. So if you change the
     /// mapping, add new transactions only after the existing ones.
-    pub fn transact<T: Transaction + Serialize>(&mut self, transaction: T) {
-        self.transact_retryable(transaction, &[]);
-    }
-
-    /// Like [`Self::transact`], but rejections with these codes are [not final](Self::send_retryable). They may be
-    /// the transaction's own, or those of its commands.
     pub fn transact_retryable<T: Transaction + Serialize>(
         &mut self,
         transaction: T,
@@ -266,7 +255,7 @@ impl Commands {
     ) {
         let codes: Vec<String> = codes.iter().map(|code| (*code).to_owned()).collect();
         match json_transaction(&transaction) {
-            Ok(command) => self.list.push((unknown_home(), command, codes)),
+            Ok(command) => self.list.push((unknown_home(), command, Some(codes))),
             Err(error) => _ = self.mistake.get_or_insert(CommandsError::Command(error)),
         }
     }

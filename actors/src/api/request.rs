@@ -92,16 +92,17 @@ impl CommandRequest {
                 cause,
                 timer,
                 retryable: Vec::new(),
+                event_checksum: None,
             })
         });
         self
     }
 
-    /// Sets [`Lasting::retryable`], if the key is lasting.
+    /// Sets [`Lasting::retryable`] and [`Lasting::event_checksum`], if the key is lasting.
     #[must_use]
-    pub fn with_retryable(mut self, codes: Vec<String>) -> Self {
-        if let Some(lasting) = &mut self.lasting {
-            Arc::make_mut(lasting).retryable = codes;
+    pub fn mapped(mut self, retryable: Vec<String>, event_checksum: Option<u16>) -> Self {
+        if let Some(lasting) = self.lasting.as_mut().map(Arc::make_mut) {
+            (lasting.retryable, lasting.event_checksum) = (retryable, event_checksum);
         }
         self
     }
@@ -116,6 +117,10 @@ pub struct Lasting {
     pub timer: Option<(String, EffectId)>,
     /// The codes of rejections that are not stored under the key, so that a retry is decided again.
     pub retryable: Vec<String>,
+    /// The checksum of the event that an inbox has mapped to the command. Any sender of that event may then get the
+    /// stored reply. If the key has another command for the same event, the answer is the rejection
+    /// [`REMAPPED_CODE`](crate::format::lasting::REMAPPED_CODE).
+    pub event_checksum: Option<u16>,
 }
 
 impl Lasting {

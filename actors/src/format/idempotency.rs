@@ -6,12 +6,15 @@
 
 use super::variant::json_text;
 
+/// How many bytes of [`Fingerprint::canonical`] hash an inbox's command. The rest hold its [`event_checksum`].
+const MAPPED_BYTES: usize = 14;
+
 /// Hashes of a command's name and body, which distinguish a retry from a reused key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fingerprint {
     /// The hash of the raw body.
     pub(crate) exact: [u8; 16],
-    /// The hash of the canonical body, if that differs.
+    /// The hash of the canonical body, if that differs. An inbox's command [always has it](Self::with_event).
     pub(crate) canonical: Option<[u8; 16]>,
 }
 
@@ -42,9 +45,55 @@ impl Fingerprint {
 
     /// Whether both identify the same command.
     pub(crate) fn matches(&self, other: &Self) -> bool {
-        let value = |of: &Self| of.canonical.unwrap_or(of.exact);
-        self.exact == other.exact || value(self) == value(other)
+        self.exact == other.exact || self.value() == other.value()
     }
+
+    pub(crate) fn value(&self) -> [u8; 16] {
+        self.canonical.unwrap_or(self.exact)
+    }
+
+    /// Adds the checksum of the event that an inbox has mapped to the command. `exact` stays, so a release that does
+    /// not know the checksum still recognises a repeat.
+    pub(crate) fn with_event(self, checksum: u16) -> Self {
+        let mut value = self.value();
+        value[MAPPED_BYTES..].copy_from_slice(&checksum.to_le_bytes());
+        Self {
+            canonical: Some(value),
+            ..self
+        }
+    }
+
+    /// Whether this stored fingerprint has the command of `mapped`, which is [`Self::with_event`].
+    pub(crate) fn has_command_of(&self, mapped: &Self) -> bool {
+        self.value()[..MAPPED_BYTES] == mapped.value()[..MAPPED_BYTES]
+            || (self.canonical.is_none() && self.exact == mapped.exact)
+    }
+
+    /// Whether this stored fingerprint has the event of `mapped`, which is [`Self::with_event`].
+    pub(crate) fn has_event_of(&self, mapped: &Self) -> bool {
+        self.canonical
+            .is_some_and(|it| it[MAPPED_BYTES..] == mapped.value()[MAPPED_BYTES..])
+    }
+}
+
+/// The checksum of an incoming event with this JSON. It is stored, so its form must never change. It is too short to
+/// reveal the data, because an event may concern other aggregates, whose purge leaves it.
+pub(crate) fn event_checksum<'a>(
+    context: impl IntoIterator<Item = Option<&'a [u8]>>,
+    json: &[u8],
+) -> u16 {
+    let mut hasher = xxhash_rust::xxh3::Xxh3::new();
+    for part in context {
+        hasher.update(&part.map_or(u64::MAX, |it| it.len() as u64).to_le_bytes());
+        hasher.update(part.unwrap_or_default());
+    }
+    hasher.update(
+        json_text::canonical(&json_text::utf8(json))
+            .as_deref()
+            .unwrap_or(json),
+    );
+    let [low, high, ..] = hasher.digest().to_le_bytes();
+    u16::from_le_bytes([low, high])
 }
 
 fn hash(command: &str, body: &[u8]) -> [u8; 16] {
@@ -90,6 +139,31 @@ pub fn unquote(key: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mapped_command_is_compared_with_fingerprints_with_and_without_its_event() {
+        let plain = |body: &str| Fingerprint::of_value("Add", body.as_bytes());
+        let mapped = plain(r#"{"b": 2, "a": 1}"#).with_event(7);
+        for body in [r#"{"a":1,"b":2}"#, r#"{"b": 2, "a": 1}"#] {
+            for stored in [plain(body), plain(body).with_event(8)] {
+                assert!(stored.has_command_of(&mapped) && !stored.has_event_of(&mapped));
+            }
+        }
+        let remapped = plain("{}").with_event(7);
+        assert!(!remapped.has_command_of(&mapped) && remapped.has_event_of(&mapped));
+        // As the last release compares it.
+        assert!(mapped.matches(&plain(r#"{"b": 2, "a": 1}"#)));
+    }
+
+    #[test]
+    fn an_events_checksum_keeps_its_form() {
+        for json in [r#"{"a":1,"b":2}"#, r#"{"b": 2.0, "a": 1}"#] {
+            assert_eq!(
+                event_checksum([Some(&b"paid"[..]), None], json.as_bytes()),
+                29711
+            );
+        }
+    }
 
     #[test]
     fn spellings_come_in_pairs() {

@@ -17,6 +17,9 @@ use crate::api::request::{Accepted, Answer, CommandRequest, EventView, Failure, 
 /// The name of [`Refusal::command`].
 const REFUSE_COMMAND: &str = "_refuse";
 
+/// The rejection of an inbox's command whose event was handled under another mapping. It is never stored.
+pub const REMAPPED_CODE: &str = "_remapped";
+
 /// Why an effect sent a command. Stored in bincode: never reorder its fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {

@@ -151,13 +151,26 @@ impl InboxCode {
         }))
     }
 
-    /// Checks a command that `map` has made for another module.
+    /// Checks that a command says which rejections are retryable, and that its body fits another module's schema.
     pub(crate) fn check_made(
         &self,
         types: &TypeRegistry,
         sent: &InboxCommand,
     ) -> Result<(), MappingError> {
-        let checked = (self.code).check_made(types, sent.target.aggregate_type(), &sent.command);
+        let (kind, name) = (sent.target.aggregate_type(), &sent.command.name);
+        let transaction = sent.command.transaction();
+        let has_rejections = types.get(kind).is_some_and(|it| !it.rejections.is_empty());
+        if sent.retryable.is_none()
+            && self.code.manifest.runtime >= 2
+            && (has_rejections || transaction.is_some())
+        {
+            let name = transaction.unwrap_or(name);
+            return Err(self.mistake(&format!(
+                "`{name}` can be rejected, so it needs `retryable`: list the rejections that only mean \"too early\", \
+                 or give [] if all are final"
+            )));
+        }
+        let checked = self.code.check_made(types, kind, &sent.command);
         checked.map_err(|error| match error {
             ScriptError::Failed { detail, .. } => self.mistake(&detail),
             ScriptError::Unavailable(reason) => MappingError::Unavailable(reason),

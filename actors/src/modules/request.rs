@@ -384,8 +384,7 @@ pub(super) struct Sent {
     pub(super) r#type: String,
     pub(super) id: String,
     pub(super) command: JsonCommand,
-    #[serde(default)]
-    pub(super) retryable: Vec<String>,
+    pub(super) retryable: Option<Vec<String>>,
 }
 
 /// How data violates a Standard Schema.

@@ -15,6 +15,7 @@ use crate::api::inbox::{
 };
 use crate::api::names::{InvalidId, StreamName};
 use crate::format::effects::JsonCommand;
+use crate::format::idempotency::event_checksum;
 use crate::format::variant::{self, Mismatch};
 use crate::modules::InboxCode;
 use crate::replay::fold::guarded;
@@ -25,6 +26,9 @@ pub(crate) const KEY_PREFIX: &str = "inbox ";
 const SIGNATURES: &str = "_inbox_signature";
 /// The namespace of the `Claim` aggregates that record which aggregate stores a transaction's idempotency key.
 const HOMES: &str = "_inbox_home";
+
+/// The attributes that may differ between two deliveries of one event.
+const TRACE_ATTRIBUTES: [&str; 2] = ["traceparent", "tracestate"];
 
 /// Why an inbox was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -84,8 +88,11 @@ pub struct InboxCommand {
     pub command: JsonCommand,
     /// Its idempotency key.
     pub key: String,
-    /// The codes of rejections that are not stored under `key`, so that a retry is decided again.
-    pub retryable: Vec<String>,
+    /// The codes of rejections that are not stored under `key`, so that a retry is decided again. `None` if a
+    /// module's mapping does not say.
+    pub retryable: Option<Vec<String>>,
+    /// Tells a repeat of the event from other data under its id, whatever the mapping makes of them.
+    pub event_checksum: u16,
 }
 
 /// A transaction's idempotency key is stored at one participant, its [home](crate::format::effects::transactions), and
@@ -250,7 +257,17 @@ impl InboxDefinition {
             Mapping::Module(code) => code.map_event(attributes, data, &mut commands)?,
             Mapping::Json(..) => commands.refuse("this inbox does not accept CloudEvents"),
         }
-        self.keyed_event(attributes, commands)
+        let extensions = attributes.extensions.iter();
+        let lasting = extensions.filter(|(name, _)| !TRACE_ATTRIBUTES.contains(&name.as_str()));
+        let time = attributes.time.map(|it| it.to_string());
+        let mut context = vec![
+            Some(&attributes.event_type),
+            attributes.subject.as_ref(),
+            time.as_ref(),
+        ];
+        context.extend(lasting.flat_map(|(name, value)| [Some(name), Some(value)]));
+        let context = context.into_iter().map(|it| it.map(String::as_bytes));
+        self.keyed_event(attributes, event_checksum(context, data), commands)
     }
 
     /// Maps a request to a [plain](Self::is_plain) JSON inbox, and returns the event's id and its commands. The id is
@@ -271,7 +288,13 @@ impl InboxDefinition {
             Mapping::Module(code) => code.map_plain(body, headers, default_id, &mut commands)?,
             Mapping::Typed { .. } => return Err(refused("this inbox accepts only CloudEvents")),
         };
-        self.keyed_plain(id.or_else(|| default_id.map(str::to_owned)), commands)
+        // Other headers are left out, because providers change some of them with each delivery.
+        let checksum = event_checksum([headers.get("phalanx-key").map(String::as_bytes)], body);
+        self.keyed_plain(
+            id.or_else(|| default_id.map(str::to_owned)),
+            checksum,
+            commands,
+        )
     }
 
     /// Maps a source's record with the inbox's [own decoder](Self::has_decode). Returns the event's attributes, of
@@ -293,18 +316,23 @@ impl InboxDefinition {
             }
             Mapping::Module(code) => code.map_record(record, headers, default_id, &mut commands)?,
         };
+        let headers = record
+            .headers
+            .iter()
+            .flat_map(|(name, value)| [Some(name.as_bytes()), *value]);
+        let checksum = event_checksum(headers.chain([record.key, record.value]), &[]);
         match id {
             None => Ok(None),
             Some(RecordId::Event(attributes)) => {
                 if attributes.source.trim().is_empty() || attributes.id.trim().is_empty() {
                     return Err(refused("a decoded CloudEvent needs a `source` and an `id`"));
                 }
-                let commands = self.keyed_event(&attributes, commands)?;
+                let commands = self.keyed_event(&attributes, checksum, commands)?;
                 Ok(Some((attributes, commands)))
             }
             Some(RecordId::Plain(id)) => {
                 let id = id.unwrap_or_else(|| default_id.to_owned());
-                let (id, commands) = self.keyed_plain(Some(id), commands)?;
+                let (id, commands) = self.keyed_plain(Some(id), checksum, commands)?;
                 Ok(Some((Attributes::new("", &id, ""), commands)))
             }
         }
@@ -313,22 +341,24 @@ impl InboxDefinition {
     fn keyed_event(
         &self,
         attributes: &Attributes,
+        checksum: u16,
         commands: Commands,
     ) -> Result<Vec<InboxCommand>, MappingError> {
         let event = digest(&unescaped(&attributes.source), &unescaped(&attributes.id));
-        self.keyed(&event, commands)
+        self.keyed(&event, checksum, commands)
     }
 
     fn keyed_plain(
         &self,
         id: Option<String>,
+        checksum: u16,
         commands: Commands,
     ) -> Result<(String, Vec<InboxCommand>), MappingError> {
         let id = id.filter(|it| !it.trim().is_empty());
         let id = id.ok_or_else(|| refused("the inbox found no event id in the request"))?;
         // Hash the id with an empty source. A CloudEvent's source is never empty, so these idempotency keys
         // cannot collide with those of CloudEvents.
-        let commands = self.keyed(&digest(b"", id.as_bytes()), commands)?;
+        let commands = self.keyed(&digest(b"", id.as_bytes()), checksum, commands)?;
         Ok((id, commands))
     }
 
@@ -360,7 +390,7 @@ impl InboxDefinition {
         })
     }
 
-    /// Checks that a module's mapping has given the command no field that its receiver would drop.
+    /// Checks that a module's mapping has given the command its `retryable`, and no field that its receiver would drop.
     ///
     /// # Errors
     /// [`MappingError::Module`] or [`MappingError::Unavailable`].
@@ -376,7 +406,12 @@ impl InboxDefinition {
     }
 
     /// Assigns idempotency keys. `event` is the digest of the event's source and id.
-    fn keyed(&self, event: &str, commands: Commands) -> Result<Vec<InboxCommand>, MappingError> {
+    fn keyed(
+        &self,
+        event: &str,
+        event_checksum: u16,
+        commands: Commands,
+    ) -> Result<Vec<InboxCommand>, MappingError> {
         match commands.mistake {
             Some(CommandsError::Refused(reason)) => {
                 return Err(MappingError::Refused(variant::brief(reason)));
@@ -403,6 +438,7 @@ impl InboxDefinition {
                 command,
                 key,
                 retryable,
+                event_checksum,
             }
         });
         Ok(keyed.collect())

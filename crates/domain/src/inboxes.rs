@@ -5,7 +5,7 @@ use phalanx_actors::inbox::{Attributes, Commands, Inbox};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Account, AccountCommand};
+use super::{Account, AccountCommand, AccountRejection};
 
 /// Payments that another system has received.
 #[derive(Debug)]
@@ -41,6 +41,7 @@ impl Inbox for PaymentInbox {
             amount_cents,
             reference: None,
         };
-        commands.send::<Account>(&account, deposit);
+        // A payment may arrive before its account is opened.
+        commands.send_retryable::<Account>(&account, deposit, &[AccountRejection::AccountNotOpen]);
     }
 }

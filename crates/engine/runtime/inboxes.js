@@ -6,7 +6,7 @@ import { isId, readSend, readTransaction } from "./sends.js";
 import { VALUE_TAKEN } from "./unique.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
-/** @typedef {import("./sends.js").Send & {retryable: string[]}} InboxSend */
+/** @typedef {import("./sends.js").Send & {retryable: string[] | null}} InboxSend */
 /** @typedef {{refusal: string} | {id: string | null, commands: InboxSend[]}} Mapped */
 /**
  * @template Bytes
@@ -150,9 +150,10 @@ function readMapped(sent) {
  * silently make the rejection final.
  * @param {Runner} runner
  * @param {Record<string, any>} sent
- * @returns {string[]}
+ * @returns {string[] | null} Null if there are none. The node then decides whether the command needs them.
  */
-function retryableCodes(runner, { send, retryable = [] }) {
+function retryableCodes(runner, { send, retryable }) {
+  if (retryable === undefined) return null;
   if (!Array.isArray(retryable)) throw new ContractError(`\`retryable\` must be an array of codes, but is ${kindOf(retryable)}`);
   const target = runner.module.aggregates?.[send];
   return retryable.map((it) => {

@@ -34,7 +34,7 @@ const DENIALS: &str = "phalanx_auth_denials_total";
 const AUDIT_ENTRIES: &str = "phalanx_audit_entries_total";
 /// Events that were answered with 200: `handled`, or `ignored` for their type. Labels: `inbox`, `outcome`.
 const INBOX_EVENTS: &str = "phalanx_inbox_events_total";
-/// Commands: `accepted`, `rejected`, `retryable`, `repeated`, or `conflict` for a reused id. See
+/// Commands: `accepted`, `rejected`, `retryable`, `repeated`, or `conflict` for a reused id or signed body. See
 /// `docs/inbox.md`. Labels: `inbox`, `outcome`.
 const INBOX_COMMANDS: &str = "phalanx_inbox_commands_total";
 /// Requests to an inbox that were answered with a problem. Labels: `inbox`, `code`.

@@ -62,9 +62,9 @@ pub use self::operations::{AckToken, Operations, Pull, Pulled, StartAt};
 use self::shard::{Breakers, LedShard};
 pub use self::sink::{SinkError, Sinks};
 pub use self::source::{
-    InvalidSeekTarget, MessageOutcome, SeekError, SeekRefusal, SeekTarget, SourceAction,
-    SourceError, SourceInbox, SourceMessage, SourceMove, SourcePartition, SourceReaders,
-    SourceRefusal, SourceState, SourceStatus, Sources,
+    Holds, InvalidSeekTarget, Lane, MessageOutcome, SeekError, SeekRefusal, SeekTarget,
+    SourceAction, SourceError, SourceInbox, SourceMessage, SourceMove, SourcePartition,
+    SourceReaders, SourceRefusal, SourceState, SourceStatus, Sources,
 };
 pub use self::source_state::{ParkedMessage, ShardPositions};
 pub use self::store::OutboxLog;

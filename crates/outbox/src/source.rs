@@ -5,6 +5,7 @@
 
 mod calls;
 mod inbox;
+mod parking;
 mod progress;
 mod reader;
 mod seek;
@@ -34,6 +35,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub use self::calls::{Action as SourceAction, SourceError, SourceRefusal};
 use self::calls::{Reply, Request, not_ready};
 pub use self::inbox::{MessageOutcome, SourceInbox, SourceMessage};
+pub use self::parking::Holds;
 use self::reader::Reader;
 pub use self::seek::{InvalidSeekTarget, SeekError, SeekRefusal, SeekTarget, SourceMove};
 pub use self::status::{SourcePartition, SourceState, SourceStatus};
@@ -42,6 +44,7 @@ use crate::LOAD_TIMEOUT;
 use crate::context::{CALL_TIMEOUT, Context};
 use crate::model::REGISTRY_SHARD;
 use crate::sink::SinkError;
+pub use crate::source_state::Lane;
 use crate::source_state::{ParkedMessage, StoredSource};
 use crate::store::{Store, StoreError};
 

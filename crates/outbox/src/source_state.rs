@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use jiff::Timestamp;
-use phalanx_actors::names::ShardId;
+use phalanx_actors::names::{ShardId, StreamName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::store::{Changes, Content, StoreError, encode};
 
@@ -35,7 +36,9 @@ pub(crate) const MAX_PARKED: usize = 1000;
 /// The most offsets of waiting messages that are stored for one source. It is limited because the whole
 /// outbox store must fit into one log record.
 const MAX_STORED_WAITING: usize = 16_000;
-/// How many of the ranges that seeks have skipped are remembered.
+/// A message for more aggregates holds back its whole partition, so that its entry stays small.
+const MAX_LANES: usize = 32;
+/// How many of the ranges that seeks have skipped are remembered, and how many of those that were handled before them.
 const MAX_SKIPPED_RANGES: usize = 1000;
 /// The slot of the checkpoint at which reading started. No later checkpoint replaces it.
 const START_SLOT: &str = "start";
@@ -69,6 +72,9 @@ pub(crate) struct Header {
     /// falls back to an earlier checkpoint.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) skipped: Vec<(u32, Range<u64>)>,
+    /// The partitions and offsets that had been read before a seek, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) handled: Vec<(u32, Range<u64>)>,
 }
 
 /// Distinguishes a message from another one that gets the same offset after the broker has lost the end of its log.
@@ -111,9 +117,64 @@ pub struct ParkedMessage {
     pub parked_at: Timestamp,
 }
 
+/// Messages that must keep their order: those for one aggregate, or those with one key. It is a short hash, which
+/// must never change, because an erasure does not remove it. A collision only makes a message wait needlessly.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Lane([u8; 4]);
+
+impl Lane {
+    /// All messages of a partition.
+    pub(crate) const ALL: Self = Self([0; 4]);
+
+    /// The messages without a key share one lane.
+    pub fn of_key(key: Option<&[u8]>) -> Self {
+        Self::hashed(key.unwrap_or_default(), 0)
+    }
+
+    pub fn of_aggregates(targets: &[StreamName]) -> Vec<Self> {
+        let names = targets.iter().map(ToString::to_string);
+        let lanes: BTreeSet<Self> = names.map(|it| Self::hashed(it.as_bytes(), 1)).collect();
+        match lanes.len() > MAX_LANES {
+            true => vec![Self::ALL],
+            false => lanes.into_iter().collect(),
+        }
+    }
+
+    fn hashed(bytes: &[u8], seed: u64) -> Self {
+        let [a, b, c, d, ..] = xxh3_64_with_seed(bytes, seed).to_le_bytes();
+        Self([a, b, c, d])
+    }
+}
+
+/// What a parked message waits for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Awaits {
+    #[default]
+    Operator,
+    /// An operator, or a new event of an aggregate that it concerns.
+    Event,
+    /// The entry at this offset. Such a message is *blocked*, and is not listed as parked.
+    Offset(u64),
+}
+
+/// Why a message is parked, and what it holds back.
+#[derive(Debug, Default)]
+pub(crate) struct Parking {
+    pub(crate) reason: String,
+    pub(crate) awaits: Awaits,
+    pub(crate) lanes: Vec<Lane>,
+}
+
+/// A release that lacks `awaits` and `lanes` takes each entry for a message that waits for an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ParkedEntry {
     pub(crate) message: ParkedMessage,
+    #[serde(default)]
+    pub(crate) awaits: Awaits,
+    /// The later messages that it holds back until it is retried or skipped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lanes: Vec<Lane>,
     /// `None` while the message is parked. After a successful retry, the positions of its outcomes: the entry
     /// is kept in case a restore loses them. After a skip, an empty map: the entry then keeps the message from
     /// being applied if its offset is read again.
@@ -228,8 +289,29 @@ impl StoredSource {
         found.map(|it| it.1.end)
     }
 
+    pub(crate) fn was_handled(&self, partition: u32, offset: u64) -> bool {
+        let mut ranges = self.header.handled.iter();
+        ranges.any(|it| it.0 == partition && it.1.contains(&offset))
+    }
+
+    /// Remembers the offsets that were read in a row up to the current one.
+    fn remember_handled(&mut self, partition: u32) {
+        let end = self.offset(partition);
+        let started = self
+            .history
+            .get(START_SLOT)
+            .and_then(|it| it.offsets.get(&partition));
+        let skipped = self.header.skipped.iter().filter(|it| it.0 == partition);
+        let start = skipped.map(|it| it.1.end).chain(started.copied()).max();
+        let handled = &mut self.header.handled;
+        handled.push((partition, start.unwrap_or(0)..end));
+        handled.retain(|it| !it.1.is_empty());
+        handled.drain(..handled.len().saturating_sub(MAX_SKIPPED_RANGES));
+    }
+
     /// Moves a partition's offset either way. Parked messages and `last_read` stay, since the log is the same.
     pub(crate) fn seek(&mut self, partition: u32, offset: u64) {
+        self.remember_handled(partition);
         let (from, skipped) = (self.offset(partition), &mut self.header.skipped);
         for (_, range) in skipped.iter_mut().filter(|it| it.0 == partition) {
             range.end = range.end.min(offset);
@@ -270,9 +352,17 @@ impl StoredSource {
             .unwrap_or(0)
     }
 
+    /// The entries that are neither retried nor skipped.
+    pub(crate) fn unresolved(&self) -> impl Iterator<Item = &ParkedEntry> {
+        self.entries.values().filter(|it| it.retried.is_none())
+    }
+
+    /// The parked messages, without the blocked ones.
     pub(crate) fn parked(&self) -> impl Iterator<Item = &ParkedMessage> {
-        let unresolved = self.entries.values().filter(|it| it.retried.is_none());
-        unresolved.map(|it| &it.message)
+        let listed = self
+            .unresolved()
+            .filter(|it| !matches!(it.awaits, Awaits::Offset(_)));
+        listed.map(|it| &it.message)
     }
 
     /// Parks a message. Returns `false` if too many are parked already.
@@ -280,7 +370,7 @@ impl StoredSource {
         &mut self,
         partition: u32,
         offset: u64,
-        reason: &str,
+        parking: Parking,
         now: Timestamp,
     ) -> bool {
         if self.entries.len() >= MAX_PARKED {
@@ -305,9 +395,11 @@ impl StoredSource {
                 id: format!("{partition}-{offset}"),
                 partition,
                 offset,
-                reason: reason.to_owned(),
+                reason: parking.reason,
                 parked_at: now,
             },
+            awaits: parking.awaits,
+            lanes: parking.lanes,
             retried: None,
         };
         self.entries.insert((partition, offset), entry);
@@ -371,6 +463,8 @@ impl StoredSource {
             }
             !is_applied && is_passed
         });
+        // The outcomes of handled messages may be among the lost ones.
+        self.header.handled.clear();
         self.start_at(offsets);
         for (partition, _) in self.header.skipped.clone() {
             self.advance(partition, self.offset(partition));

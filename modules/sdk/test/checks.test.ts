@@ -113,7 +113,7 @@ test("a body for another module fails when it is made, and an older module's is 
   const receiver = { ...definition({ body: { name } }), calls: { charge: call }, transactions: { Book: transaction } };
   const worldOf = (api: number, sent: object): any => {
     const sender = definition({ effects: () => [sent] }).aggregates.t;
-    return world({ api, aggregates: { sender }, inboxes: { shop: { id: () => 1, map: () => [sent] } } }, receiver).endpoint("bank", () => ({}));
+    return world({ api, aggregates: { sender }, inboxes: { shop: { id: () => 1, map: () => [{ ...sent, retryable: [] }] } } }, receiver).endpoint("bank", () => ({}));
   };
   const [send, transact] = [{ send: "t", id: "a", command: "Set", body }, { transaction: "Book", body }];
   for (const sent of [send, transact, { call: "charge", body }]) {

@@ -121,13 +121,13 @@ export default defineModule({
         const text = Object.entries(headers).filter(([name]) => name.startsWith("x-")).join();
         return [
           { send: "member", id: body.member, command: "Refund", retryable: body.isEarly ? ["unpaid"] : [] },
-          { send: "member", id: body.member, command: "Note", body: { text } },
+          { send: "member", id: body.member, command: "Note", body: { text }, retryable: [] },
         ];
       },
     },
     partner: {
       map: (event: CloudEvent) => [
-        { send: "member", id: event.subject ?? "", command: "Note", body: { text: JSON.stringify(Object.entries(event).toSorted()) } },
+        { send: "member", id: event.subject ?? "", command: "Note", body: { text: JSON.stringify(Object.entries(event).toSorted()) }, retryable: [] },
       ],
     },
   },

@@ -74,7 +74,7 @@ const product = defineModule({
       id: (_, headers) => headers["x-delivery"],
       map: (body) => (body.item ? [{ send: "cart", id: body.cart, command: "Add", body: { item: body.item }, retryable: ["closed"] }] : []),
     },
-    cloud: { map: (event: CloudEvent<{ ids: string[] }>) => event.data.ids.map((id) => ({ send: "cart", id, command: "Order" })) },
+    cloud: { map: (event: CloudEvent<{ ids: string[] }>) => event.data.ids.map((id) => ({ send: "cart", id, command: "Order", retryable: [] })) },
   },
   views: {
     stocks: { from: "stock", key: "id", columns: { id: "text" } },

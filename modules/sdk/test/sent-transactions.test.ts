@@ -45,7 +45,7 @@ const hall = defineModule({
   api: 3,
   aggregates: { seat, order },
   transactions: { TakeAll },
-  inboxes: { shop: { id: (it) => it.id, map: ({ seats, retryable }) => [{ transaction: "TakeAll", body: { seats }, retryable }] } },
+  inboxes: { shop: { id: (it) => it.id, map: ({ seats, retryable = [] }) => [{ transaction: "TakeAll", body: { seats }, retryable }] } },
 });
 
 // @ts-expect-error The body is checked.
@@ -85,7 +85,8 @@ test("an inbox's transaction has one outcome, unless its rejection is retryable"
   it.receive("shop", { id: 2, seats }).thenRejected("taken");
   it.receive("shop", { id: 3, seats, retryable: ["taken"] }).thenRejected("retryable-rejection");
   for (const id of seats) it.send("seat", id, "Free");
-  it.receive("shop", { id: 1, seats: ["3"] }).thenEvents();
+  it.receive("shop", { id: 1, seats }).thenEvents();
+  it.receive("shop", { id: 1, seats: ["3"] }).thenRejected("event-conflict");
   it.receive("shop", { id: 2, seats }).thenRejected("taken");
   assert.equal(it.receive("shop", { id: 3, seats }).events.length, 2);
 });

@@ -141,6 +141,18 @@ type InReply<Effect, Commands, Name = Literal<Get<Get<Effect, "done" | "rejected
     : `the reply '${Name}' needs internal: true, or internal: false if clients may send it too`
   : never;
 
+/** An inbox must say which rejections only mean "too early". The node checks the commands for a type from elsewhere. */
+type InMapped<Sent, Aggregates> = Sent extends { retryable: unknown }
+  ? never
+  : `${
+      | `the transaction ${Get<Sent, "transaction"> & string}`
+      | Rejectable<Literal<Get<Sent, "send">>, Get<Sent, "command">, Aggregates>
+    } needs retryable: the rejections that only mean 'too early', or [] if all are final`;
+
+type Rejectable<Type, Command, Aggregates> = Type extends keyof Aggregates & string
+  ? [Names<TypesOf<Aggregates[Type]>["rejections"]>] extends [never] ? never : `the command ${Type}.${Command & string}`
+  : never;
+
 type SchemaOf<Event> = Event extends { schema: infer Schema } ? Schema : unknown;
 
 type InEvent<Event, Events> = Event extends { type: infer Name }
@@ -194,6 +206,7 @@ type InModule<Written, Aggregates, Transactions, To, Inboxes = Part<Written, "in
   | Each<{ [Type in Names<Aggregates>]: InAggregate<Type, WrittenOf<Get<Aggregates, Type>>, TypesOf<Get<Aggregates, Type>>, To> }>
   | Each<{ [Name in Names<Transactions>]: At<`transactions.${Name}.decide`, InEffect<Items<Result<WrittenOf<Get<Transactions, Name>>, "decide">>, To>> }>
   | Each<{ [Name in Names<Inboxes>]: At<`inboxes.${Name}.map`, InEffect<Items<Result<Get<Inboxes, Name>, "map">>, To>> }>
+  | Each<{ [Name in Names<Inboxes>]: At<`inboxes.${Name}.map`, InMapped<Items<Result<Get<Inboxes, Name>, "map">>, Aggregates>> }>
   | Each<{ [Name in Names<Views>]: At<`views.${Name}.columns`, InColumns<Get<Views, Name>, Aggregates>> }>
   | Each<{ [Name in Names<Public>]: InPublication<`publications.${Name}`, Get<Get<Public, Name>, "events">, Part<Get<Public, Name>, "on">> }>;
 

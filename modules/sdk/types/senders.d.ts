@@ -47,7 +47,10 @@ interface ExactParser {
 type Headers = Readonly<Record<string, string>>;
 
 interface Retryable {
-  /** Rejection codes that make the sender retry the event. */
+  /**
+   * The rejections that only mean "too early", and make the sender repeat the event; `[]` makes all final. An inbox must
+   * give it for a transaction, and for a command whose type has rejections.
+   */
   retryable?: readonly string[];
 }
 

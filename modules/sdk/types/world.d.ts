@@ -129,14 +129,14 @@ export interface World<M> {
    * first rejection is reported, and the accepted commands are not undone.
    * @param body A CloudEvent. For an inbox with an `id` function, the webhook's body, as an object or as JSON text.
    * @param sender Defaults to `inbox:NAME`, which simulates a signed request. Resending a signed body with a different
-   * event id is rejected with `conflict`.
+   * event id is rejected with `event-conflict`, and so is a known id with other data.
    */
   receive(
     inbox: Names<M, "inboxes">,
     body: object | string,
     headers?: Record<string, string>,
     sender?: Pick<Sender, "principal">,
-  ): Answer<Events<M>, RejectionsOf<M> | TransactionRejections<M> | { conflict: Empty; "retryable-rejection": { rejection: string } }>;
+  ): Answer<Events<M>, RejectionsOf<M> | TransactionRejections<M> | { "event-conflict": Empty; "retryable-rejection": { rejection: string } }>;
   /**
    * Delivers a source's record to an inbox with a `decode` function, and answers as `receive` does. An ignored record
    * yields no events. An error of `decode`, for which a source would park the record, is thrown.
@@ -144,7 +144,7 @@ export interface World<M> {
   consume(
     inbox: Names<M, "inboxes">,
     record: TestRecord,
-  ): Answer<Events<M>, RejectionsOf<M> | TransactionRejections<M> | { conflict: Empty; "retryable-rejection": { rejection: string } }>;
+  ): Answer<Events<M>, RejectionsOf<M> | TransactionRejections<M> | { "event-conflict": Empty; "retryable-rejection": { rejection: string } }>;
   /**
    * Erases an aggregate, leaving it with its initial state and no events. No purge runs, so a view that is not
    * per-aggregate keeps its rows unless `onErased` removes them.

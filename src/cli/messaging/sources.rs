@@ -13,7 +13,7 @@ use crate::cli::table::table;
 use crate::cli::{output, refusal};
 
 const SOURCE_FIELDS: &[&str] = &[
-    "name", "kind", "topic", "inbox", "state", "node", "lag", "parked", "reason",
+    "name", "kind", "topic", "inbox", "state", "node", "lag", "parked", "blocked", "reason",
 ];
 const PARTITION_FIELDS: &[&str] = &["partition", "offset", "end", "lag", "state", "reason"];
 const MOVE_FIELDS: &[&str] = &["partition", "from", "to", "skipped", "repeated"];

@@ -109,7 +109,7 @@ fn a_token_with_the_permission_or_a_signature_admits_an_event() {
     // The sender has moved from a token to a signature.
     assert_eq!(
         outcomes(&node.send(&signed(&first, SECRET))),
-        ["conflict again"]
+        ["accepted again"]
     );
 
     let history = node.send(&by("root", Request::get("/v1/aggregates/account/a/events")));

@@ -9,7 +9,7 @@ use harness::{client, temp_dir, wait};
 use serde_json::json;
 
 use super::{SOON, amounts, counted, outcomes, payment, structured};
-use crate::cases::Fixture;
+use crate::cases::{Fixture, assert_problem};
 
 #[test]
 fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
@@ -24,10 +24,11 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
     let mut node = original.start();
     let mut http = node.client();
     client::store(&mut http, &client::open("a"));
-    let batch = structured(&json!([payment("1", "a", 5), payment("2", "late", 7)]));
+    client::store(&mut http, &client::open("late"));
+    let batch = structured(&json!([payment("1", "a", 5), payment("2", "late", 0)]));
     assert_eq!(
         outcomes(&http.send(&batch)),
-        ["accepted", "account-not-open"]
+        ["accepted", "amount-not-positive"]
     );
     assert_eq!(counted(&mut http, "commands", "rejected"), 1);
     let log = node.log();
@@ -35,7 +36,7 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
         (log.lines()).any(|line| {
             let named = [
                 "account/late",
-                "account-not-open",
+                "amount-not-positive",
                 r#""source":"/bank""#,
                 r#""id":"2""#,
             ];
@@ -43,12 +44,11 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
         }),
         "{log}"
     );
-    client::store(&mut http, &client::open("late"));
     let assert_repeat = |http: &mut Client| {
         let reply = http.send(&batch);
         assert_eq!(
             outcomes(&reply),
-            ["accepted again", "account-not-open again"]
+            ["accepted again", "amount-not-positive again"]
         );
         assert_eq!(
             (amounts(http, "a"), amounts(http, "late")),
@@ -90,7 +90,9 @@ fn concurrent_repeats_and_a_reused_id_apply_nothing() {
     assert_eq!(all, [&["accepted"][..], &["accepted again"; 7]].concat());
 
     let other_data = http.send(&structured(&payment("1", "a", 6)));
-    assert_eq!(outcomes(&other_data), ["conflict again"]);
+    assert_problem(&other_data, 409, "event-conflict");
+    let findings = http.get("/v1/doctor").text();
+    assert!(findings.contains("409 `event-conflict`"), "{findings}");
     assert_eq!(amounts(&mut http, "a"), [5]);
     assert_eq!(counted(&mut http, "commands", "repeated"), 7);
     assert_eq!(counted(&mut http, "commands", "conflict"), 1);

@@ -56,11 +56,6 @@ fn an_early_payment_is_applied_by_its_repeat() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| load::patient(setup).set("CLUSTER__SHARDS", 1));
-    cluster.setups[..2].iter_mut().for_each(|setup| {
-        *setup = setup
-            .clone()
-            .with_config("[inboxes.payments]\nretryable = [\"account-not-open\"]\n");
-    });
     cluster.start_all();
     cluster.transfer(0, 3);
     assert_early_payments_wait(&cluster, "forwarded");

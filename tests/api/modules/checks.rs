@@ -40,7 +40,7 @@ const RELAY: &str = "const relay = {
     },
 };
 const Pass = {schema: {}, participants: (sent) => [{type: 'note', id: sent.id}], decide: (states, sent) => [sent]};
-const relayed = {id: (sent) => sent.body.title, map: (sent) => [sent]};
+const relayed = {id: (sent) => sent.body.title, map: (sent) => [{...sent, retryable: []}]};
 export default {api: 3, aggregates: {relay}, transactions: {Pass}, inboxes: {relayed}};";
 
 fn misspelt(title: &str) -> Value {

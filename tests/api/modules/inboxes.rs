@@ -12,6 +12,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use super::access::{by, policy};
+use super::runtimes::stored;
 use super::{
     Modules as _, SOON, activate, assert_refused, command, documented, each, fund, post, put,
     reasons, serving, tally, two_shards,
@@ -175,6 +176,104 @@ fn a_repeat_applies_nothing_twice_after_map_has_changed() {
     assert_eq!(outcomes(&site.answer(&webhook)), ["accepted again"]);
 }
 
+/// The inbox `hook` refunds a charge, by a command or a transaction, and does not say which rejections are retryable.
+const CHARGES: &str = "const refund = ({charge, cents}) => ({send: 'charge', id: charge, command: 'Refund', body: {cents}});
+const schema = {type: 'object'};
+export default {api: 3,
+    aggregates: {charge: {
+        initial: {cents: 0},
+        rejections: ['too-much'],
+        commands: {
+            Record: {schema, decide: (state, data) => [{type: 'Changed', data}]},
+            Refund: {schema, decide: (state, {cents}) =>
+                cents > state.cents ? {rejection: 'too-much'} : [{type: 'Changed', data: {cents: -cents}}]},
+        },
+        events: {Changed: {schema, evolve: (state, {cents}) => ({cents: state.cents + cents})}},
+    }},
+    transactions: {Undo: {schema, participants: (it) => [{type: 'charge', id: it.charge}], decide: (states, it) => [refund(it)]}},
+    inboxes: {hook: {
+        id: (it) => it.id,
+        map: (it) => [{...(it.charge === 'whole' ? {transaction: 'Undo', body: it} : refund(it)), retryable: it.retryable}],
+    }},
+};";
+
+/// The charges that [`CHARGES`] refunds by a command, and by a transaction.
+const REFUNDED: [&str; 2] = ["single", "whole"];
+
+fn refund(id: u8, charge: &str, cents: i64, retryable: Option<&[&str]>) -> Request {
+    let mut body = json!({"id": format!("{charge}-{id}"), "charge": charge, "cents": cents});
+    if let Some(codes) = retryable {
+        body["retryable"] = json!(codes);
+    }
+    post(HOOK, body)
+}
+
+fn record(site: &Fixture, charge: &str) {
+    site.ok(&command(
+        &format!("charge/{charge}"),
+        "Record",
+        json!({"cents": 100}),
+    ));
+}
+
+#[test]
+fn a_mapping_fails_unless_it_says_which_rejections_are_retryable() {
+    let site = serving(&[]);
+    site.deploy("charges", CHARGES);
+    for charge in REFUNDED {
+        let unsaid = site.answer(&refund(1, charge, 30, None));
+        assert_refused(&unsaid, 500, "module-failed", "needs `retryable`");
+        let is_final = site.answer(&refund(1, charge, 30, Some(&[])));
+        assert_eq!(outcomes(&is_final), ["too-much"]);
+    }
+}
+
+#[test]
+fn a_stored_version_retries_only_the_rejections_of_an_aggregate_without_events() {
+    let site = stored(
+        "charges",
+        CHARGES,
+        &[("charge/first", "Changed", json!({"cents": 1}))],
+    );
+    for charge in REFUNDED {
+        let (early, large) = (refund(1, charge, 30, None), refund(2, charge, 150, None));
+        wait::until("the refund is too early", SOON, || {
+            let answer = site.send_once(&early);
+            assert_ne!(answer.status, 200, "{}", answer.text());
+            (answer.code() == "retryable-rejection").then_some(())
+        });
+        record(&site, charge);
+        assert_eq!(outcomes(&site.answer(&early)), ["accepted"]);
+        assert_eq!(outcomes(&site.answer(&large)), ["too-much"]);
+        record(&site, charge);
+        assert_eq!(outcomes(&site.answer(&large)), ["too-much again"]);
+    }
+}
+
+#[test]
+fn other_data_under_a_known_id_conflicts_but_a_repeat_under_another_mapping_does_not() {
+    let site = serving(&[]);
+    site.deploy("charges", CHARGES);
+    let send = |id, charge, cents| site.answer(&refund(id, charge, cents, Some(&[])));
+    for charge in REFUNDED {
+        record(&site, charge);
+        for (id, cents, outcome) in [(1, 30, "accepted"), (2, 500, "too-much")] {
+            assert_eq!(outcomes(&send(id, charge, cents)), [outcome]);
+            assert_problem(&send(id, charge, 40), 409, "event-conflict");
+        }
+    }
+    let changed = CHARGES.replace("body: it}", "body: {...it, note: 1}}");
+    site.deploy(
+        "charges",
+        &changed.replace("body: {cents}", "body: {cents, note: 1}"),
+    );
+    for charge in REFUNDED {
+        assert_eq!(outcomes(&send(1, charge, 30)), ["repeated again"]);
+        assert_problem(&send(1, charge, 40), 409, "event-conflict");
+        assert_eq!(site.state(&format!("charge/{charge}"))["cents"], 70);
+    }
+}
+
 #[test]
 fn numeric_ids_stay_exact() {
     let site = serving(&[]);
@@ -283,7 +382,7 @@ fn an_inbox_without_id_takes_cloudevents_with_the_retryable_codes_of_its_section
     let section = "[inboxes.hook]\nretryable = [\"account-not-open\"]\n";
     let site = Fixture::with(|setup| two_shards(setup).with_config(section));
     let source = "export default {api: 3, inboxes: {hook: {map: ({type, subject, data}) =>
-        type === 'paid' ? [{send: 'account', id: subject, command: 'Deposit', body: data}] : []}}}";
+        type === 'paid' ? [{send: 'account', id: subject, command: 'Deposit', body: data, retryable: []}] : []}}}";
     site.deploy("bank", source);
     let data = json!({"amount_cents": 5});
     let mut paid = event("1", "paid", data.clone());

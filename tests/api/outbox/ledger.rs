@@ -6,7 +6,10 @@
 //! 2. records that retention took unread have stopped the source, and nothing else has;
 //! 3. a source that is `running` with a lag of 0 has accounted for every record before its offsets, and those reach
 //!    the broker's ends;
-//! 4. the sink has delivered every deposit to the right cluster, in order for each account.
+//! 4. a parked record that is retried after a deployment keeps its place among the records of its account, or among
+//!    those with its key if its mapping had failed;
+//! 5. the sink has delivered every deposit to the right cluster, in order for each account, and does so again after a
+//!    seek to the start.
 //!
 //! The seeds of a run share the broker, the node and the sink, and each has its own topic and source. So whatever
 //! affects them all happens in the fixed order of [`ROUNDS`], and a seed that runs alone meets the same.
@@ -25,14 +28,14 @@ use std::thread;
 use std::time::Duration;
 
 use harness::http::Request;
-use harness::{client, inbox, measured, number_from_env, report};
-use serde_json::Value;
+use harness::{client, inbox, measured, number_from_env, report, wait};
+use serde_json::{Value, json};
 
 use self::broker::Broker;
 use self::records::Inbox;
 use self::reference::Reference;
 use self::seed::Seed;
-use super::support::{Publisher, amounts, is_caught_up, subscribe};
+use super::support::{Publisher, SOON, amounts, is_caught_up, subscribe};
 
 /// The account that gets deposits over HTTP, so that the sink has work while the broker is away.
 const TILL: &str = "till";
@@ -84,11 +87,12 @@ impl Seeds {
     }
 }
 
-fn deploy_inboxes(site: &mut Publisher, seeds: &mut Seeds) {
+/// Deploys inboxes that fail for the faulty records of `round`, and no longer for those of earlier rounds.
+fn deploy_inboxes(site: &mut Publisher, seeds: &mut Seeds, round: usize) {
     let put = |name: &str, code: &str| {
         Request::new("PUT", &format!("/v1/modules/{name}"))
             .header("Content-Type", "text/javascript")
-            .body(code)
+            .body(code.replace("ROUND = 0", &format!("ROUND = {round}")))
     };
     let inboxes = put("inboxes", include_str!("ledger/inboxes.js"));
     client::expect_success(&mut site.http, &inboxes);
@@ -142,6 +146,36 @@ fn audit_sink(broker: &Broker, site: &mut Publisher, accounts: &[String]) -> Vec
     faults
 }
 
+/// Seeks the sink to the start, and returns the fault if some messages do not arrive again.
+fn audit_seek(broker: &Broker, site: &mut Publisher) -> Option<String> {
+    let arrivals = || {
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        for message in broker.sink_messages() {
+            let event: Value = message.parse().unwrap();
+            *counts.entry(event["id"].to_string()).or_default() += 1;
+        }
+        counts
+    };
+    let before = arrivals();
+    site.act("seek", json!({"to": "start"}));
+    let mut missing = before.len();
+    wait::poll(SOON, || {
+        site.wait_status(is_caught_up);
+        let after = arrivals();
+        missing = before
+            .iter()
+            .filter(|(id, count)| after[*id] == **count)
+            .count();
+        (missing == 0).then_some(())
+    });
+    (missing > 0).then(|| {
+        format!(
+            "after a seek, {missing} of {} messages have not arrived again",
+            before.len()
+        )
+    })
+}
+
 fn run(mut broker: Broker) {
     let first = number_from_env("PHALANX_SEED", number_from_env("PHALANX_FIRST_SEED", 1));
     let count = number_from_env("PHALANX_LEDGER_SEEDS", 30);
@@ -164,17 +198,19 @@ fn run(mut broker: Broker) {
         running: seeds.collect(),
         failures: Vec::new(),
     };
-    deploy_inboxes(&mut site, &mut seeds);
+    deploy_inboxes(&mut site, &mut seeds, 0);
     seeds.step(Seed::begin);
 
-    for upheaval in ROUNDS {
+    for (round, upheaval) in ROUNDS.into_iter().enumerate() {
         seeds.step(Seed::act);
         upheave(upheaval, &mut broker, &mut site, seeds.running.len().max(1));
         seeds.step(|seed| {
             seed.note(upheaval);
             seed.act();
-            seed.settle();
+            seed.catch_up();
         });
+        deploy_inboxes(&mut site, &mut seeds, round + 1);
+        seeds.step(Seed::settle);
         if matches!(upheaval, Upheaval::Quota) {
             broker.set_quota(None);
         }
@@ -192,7 +228,8 @@ fn run(mut broker: Broker) {
     for failure in &seeds.failures {
         report(failure);
     }
-    let faults = audit_sink(&broker, &mut site, &accounts);
+    let mut faults = audit_sink(&broker, &mut site, &accounts);
+    faults.extend(audit_seek(&broker, &mut site));
     assert!(
         seeds.failures.is_empty() && faults.is_empty(),
         "{} of {count} seeds have failed, and the sink has {} faults; repeat all with {whole_run}\n{}",

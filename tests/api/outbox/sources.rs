@@ -7,6 +7,7 @@ mod faults;
 mod kafka;
 mod nats;
 mod operating;
+mod order;
 mod parking;
 mod restored;
 mod scenarios;
@@ -50,10 +51,11 @@ fn plain(account: &str, amount: i64) -> Value {
     message(account, json!({"account": account, "cents": amount}))
 }
 
-/// A message that the inbox `plain` can map only after [`Sources::deploy_fix`].
+/// A message that the inbox `plain` can map only after [`Sources::deploy_fix`]. Its key is that of no [`plain`] message,
+/// so it holds none back.
 fn unmappable(account: &str, amount: i64) -> Value {
     message(
-        account,
+        "unmappable",
         json!({"account": account, "cents": amount.to_string()}),
     )
 }

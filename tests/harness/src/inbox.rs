@@ -9,7 +9,7 @@ pub fn event(id: &str, event_type: &str, data: Value) -> Value {
     json!({"specversion": "1.0", "source": "/bank", "id": id, "type": event_type, "data": data})
 }
 
-/// For each command: `accepted`, `conflict` or the rejection, with ` again` for a repeat.
+/// For each command: `accepted`, `repeated` or the rejection, with ` again` for a repeat.
 #[track_caller]
 pub fn outcomes(reply: &Response) -> Vec<String> {
     assert_eq!(reply.status, 200, "{}", reply.text());

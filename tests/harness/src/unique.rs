@@ -37,7 +37,7 @@ export default {api: 3,
         participants: ({ids}) => ids.map((id) => ({type: 'user', id})),
         decide: ([a, b], {ids}) => [set(ids[0], {email: b.email}), set(ids[1], {email: a.email})],
     }},
-    inboxes: {signups: {id: (body) => body.message, map: ({id, email}) => [set(id, {email})]}},
+    inboxes: {signups: {id: (body) => body.message, map: ({id, email}) => [{...set(id, {email}), retryable: []}]}},
 };";
 
 /// [`USERS`] with one text replaced.

@@ -112,7 +112,7 @@ impl Inbox for Shop {
 
     fn map(sale: ShopEvent, _: &inbox::Attributes, commands: &mut inbox::Commands) {
         let ShopEvent::Sold { fee } = sale;
-        commands.transact(Charge { fee: Some(fee) });
+        commands.transact_retryable(Charge { fee: Some(fee) }, &[]);
     }
 }
 

@@ -4,7 +4,7 @@
 //! home is chosen once, so retries find the key even if new code names other participants.
 //!
 //! The outcome is stored as a receipt of the home aggregate. Purging another participant does not redact that receipt,
-//! so it must hold no personal data: it has nothing from the request body, and only the code of a rejection.
+//! so it must hold no personal data: it has at most a short checksum of the request body, and only the code of a rejection.
 
 use super::JsonCommand;
 use crate::api::names::StreamName;
@@ -46,6 +46,16 @@ pub(crate) fn unknown_home() -> StreamName {
     StreamName::new(TRANSACTION_TYPE, "inbox").expect("a valid id")
 }
 
-pub(crate) fn receipt_fingerprint(command: &str) -> Fingerprint {
-    Fingerprint::of_bytes(command, &[])
+/// The fingerprint of a transaction's receipt. Only that of an inbox depends on the request's fingerprint `full`, by
+/// too few bits to reveal the body.
+pub(crate) fn receipt_fingerprint(
+    command: &str,
+    full: &Fingerprint,
+    event_checksum: Option<u16>,
+) -> Fingerprint {
+    let bare = Fingerprint::of_bytes(command, &[]);
+    event_checksum.map_or(bare, |checksum| {
+        let canonical = Some(Fingerprint::of_bytes(command, &full.value()[..2]).exact);
+        Fingerprint { canonical, ..bare }.with_event(checksum)
+    })
 }

@@ -308,7 +308,11 @@ impl<'a> Decision<'a> {
         };
         let home = &mut self.loans[self.key_participant];
         if has_receipt {
-            key.fingerprint = receipt_fingerprint(self.request.name);
+            key.fingerprint = receipt_fingerprint(
+                self.request.name,
+                &self.request.fingerprint,
+                self.request.key.event_checksum(),
+            );
             key.accepted = Receipt::of_group(home.stream()).reply(key.accepted.position);
         }
         home.keys().push(key);

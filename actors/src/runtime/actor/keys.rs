@@ -197,7 +197,7 @@ impl Keys {
                     ..pending.accepted.clone()
                 })
             } else {
-                Answer::KeyReused
+                reuse(message, &pending.fingerprint)
             };
             return Ok(Some((pending.ticket, answer)));
         }
@@ -248,8 +248,19 @@ fn is_retry(
     if message.key.is_of_effect() || message.key.is_target_erased {
         return true;
     }
+    if message.key.event_checksum().is_some() {
+        return fingerprint.has_command_of(&message.fingerprint);
+    }
     !is_reply_withheld(term, &message.key, message.origin.as_deref(), principal)
         && fingerprint.matches(&message.fingerprint)
+}
+
+/// The answer to a command that is no retry of the one with `fingerprint`, but has its idempotency key.
+fn reuse(message: &CommandMessage, fingerprint: &Fingerprint) -> Answer {
+    match message.key.event_checksum().is_some() && fingerprint.has_event_of(&message.fingerprint) {
+        true => lasting::Refusal::rejection(lasting::REMAPPED_CODE, "").into_answer(0),
+        false => Answer::KeyReused,
+    }
 }
 
 /// Whether a reply that was stored for `principal` must be withheld from the current sender, `origin`.
@@ -284,7 +295,7 @@ fn replay_answer(
     let metadata = view.metadata().map_err(|error| error.to_string())?;
     let principal = principal_hash(metadata.principal);
     if !is_retry(shard_term, message, &fingerprint, principal) {
-        return Ok(Some(Answer::KeyReused));
+        return Ok(Some(reuse(message, &fingerprint)));
     }
     let stored_by = view.request_id().map_err(|error| error.to_string())?;
     let position = Position {

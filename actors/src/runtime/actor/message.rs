@@ -108,6 +108,11 @@ impl Key {
         self.lasting.is_some() && self.text.starts_with(KEY_PREFIX)
     }
 
+    /// See [`Lasting::event_checksum`].
+    pub(crate) fn event_checksum(&self) -> Option<u16> {
+        self.lasting.as_ref()?.event_checksum
+    }
+
     /// The name and id of the timer that sent the command, if one did.
     pub(crate) fn timer(&self) -> Option<&(String, EffectId)> {
         self.lasting.as_ref()?.timer.as_ref()
@@ -124,6 +129,8 @@ impl Key {
     pub(crate) fn fingerprint(&self, name: &str, body: &[u8]) -> Fingerprint {
         if let Some(digest) = &self.request_digest {
             Fingerprint::of_bytes(name, digest)
+        } else if let Some(checksum) = self.event_checksum() {
+            Fingerprint::of_value(name, body).with_event(checksum)
         } else if self.is_new || self.is_of_effect() {
             // A node generated this key, and its retries send the same bytes. So the raw body can be hashed
             // without parsing it.

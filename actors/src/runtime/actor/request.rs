@@ -205,7 +205,11 @@ impl Request<'_> {
             content.participants.push(record.stream.clone());
         }
         let request = Request {
-            fingerprint: receipt_fingerprint(self.name),
+            fingerprint: receipt_fingerprint(
+                self.name,
+                &self.fingerprint,
+                self.key.event_checksum(),
+            ),
             ..*self
         };
         request.header_record(&self.receipt_stream(home)?, &content, time_us)

@@ -171,7 +171,8 @@ impl ErasedType {
             // rejection under the same idempotency key counts as a retry and gets the first outcome.
             Fingerprint::of_bytes(&request.command, &[])
         } else if key.lasting.is_some() && transactions::name_in(&request.command).is_some() {
-            transactions::receipt_fingerprint(&request.command)
+            let full = key.fingerprint(&request.command, &request.body);
+            transactions::receipt_fingerprint(&request.command, &full, key.event_checksum())
         } else {
             key.fingerprint(&request.command, &request.body)
         };

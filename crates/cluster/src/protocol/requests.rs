@@ -136,6 +136,9 @@ struct PackedKey {
     timer: Option<(String, EffectId)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     retryable: Vec<String>,
+    /// A leader of protocol 11 ignores it, and compares only the commands.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    event_checksum: Option<u16>,
 }
 
 fn pack_key(request: &CommandRequest) -> Result<Option<Cow<'_, str>>, WireError> {
@@ -148,6 +151,7 @@ fn pack_key(request: &CommandRequest) -> Result<Option<Cow<'_, str>>, WireError>
         cause: lasting.cause.clone(),
         timer: lasting.timer.clone(),
         retryable: lasting.retryable.clone(),
+        event_checksum: lasting.event_checksum,
     };
     let json = serde_json::to_string(&packed).map_err(impossible_key)?;
     Ok(Some(format!("{PACKED_KEY_MARKER}{json}").into()))
@@ -161,7 +165,7 @@ fn unpack_key(mut request: CommandRequest) -> Result<CommandRequest, WireError> 
     let packed: PackedKey = serde_json::from_str(json).map_err(impossible_key)?;
     request.idempotency_key = Some(packed.key);
     let request = request.lasting(packed.cause, packed.timer);
-    Ok(request.with_retryable(packed.retryable))
+    Ok(request.mapped(packed.retryable, packed.event_checksum))
 }
 
 fn impossible_key(_: serde_json::Error) -> WireError {

@@ -4,6 +4,7 @@
 //! every command has its outcome.
 
 mod cloud_event;
+mod early;
 mod home;
 mod mapping;
 pub(crate) mod refusals;
@@ -73,7 +74,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .body_schema(json!({"oneOf": [event, batch]}))
             .reply::<InboxReply>(200, "Every command has completed, possibly with a rejection.")
-            .problems(&[401, 404, 500, 503, 504, 507]),
+            .problems(&[401, 404, 409, 500, 503, 504, 507]),
     ]
 }
 
@@ -181,7 +182,7 @@ async fn receive(
         inbox,
         types: &types,
     };
-    let (events, mut commands) = if inbox.is_plain {
+    let (events, commands) = if inbox.is_plain {
         let (event, commands) = mapper.plain(&parts.headers, &body, None)?;
         (vec![event], commands)
     } else {
@@ -197,7 +198,6 @@ async fn receive(
         let commands = run.in_time(mapper.cloud_events(&events)).await?;
         (events, commands)
     };
-    app.inboxes.add_retryable(&name, &mut commands);
     let outcomes = match (signed, &*events) {
         (Some(signed), [event]) if inbox.is_plain => {
             run.signed_webhook(&signed, event, &commands).await?

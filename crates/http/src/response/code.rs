@@ -228,6 +228,12 @@ codes! {
          limit of 100 subscriptions, the subscription has a sink and cannot be pulled, or the parked message \
          is being retried. `detail` says which."
         "GET /v1/subscriptions shows what exists. To change a definition, delete it and create it again.";
+    EventConflict "event-conflict" CONFLICT false NotApplied
+        "The event contradicts an earlier one"
+        "The inbox has handled an event with this id, but with other data. Or it has received the same signed \
+         body under another id, which may be a replay."
+        "Give each event its own id. If signed bodies can be equal, have the provider include a field that differs, \
+         such as a time.";
     SourceConflict "source-conflict" CONFLICT false NotApplied
         "The source cannot continue as requested"
         "The source is stopped, for example because the broker no longer has the next offset to read. Or the \

@@ -3,15 +3,17 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::BoxFuture;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::parking::Holds;
 use super::reader::Message;
-use crate::source_state::ShardPositions;
+use crate::source_state::{Lane, ShardPositions};
 
 pub trait SourceInbox: Debug + Send + Sync {
     /// Applies messages of one partition. A command is sent to an aggregate only once all earlier commands
-    /// for that aggregate have an outcome.
+    /// for that aggregate have an outcome. A message that `holds` holds back is [`MessageOutcome::Blocked`].
     ///
     /// Returns an outcome for at least the first message, and that outcome is never [`MessageOutcome::Postponed`].
     /// Also returns, for each shard, the highest log position at which an outcome is stored.
@@ -19,6 +21,7 @@ pub trait SourceInbox: Debug + Send + Sync {
         &'a self,
         inbox: &'a str,
         messages: &'a [SourceMessage],
+        holds: Holds,
     ) -> BoxFuture<'a, (Vec<MessageOutcome>, ShardPositions)>;
 }
 
@@ -35,10 +38,12 @@ pub struct SourceMessage {
     pub headers: Vec<(String, Option<Bytes>)>,
     /// `None` for a Kafka tombstone: a record whose value is null.
     pub body: Option<Bytes>,
+    /// Whether the source had handled this offset before a seek.
+    pub is_handled: bool,
 }
 
 impl SourceMessage {
-    pub(super) fn new(topic: &str, partition: u32, message: &Message) -> Self {
+    pub(super) fn new(topic: &str, partition: u32, message: &Message, is_handled: bool) -> Self {
         Self {
             topic: topic.to_owned(),
             partition,
@@ -47,6 +52,7 @@ impl SourceMessage {
             key: message.key.clone(),
             headers: message.headers.clone(),
             body: message.body.clone(),
+            is_handled,
         }
     }
 
@@ -64,15 +70,23 @@ impl SourceMessage {
 pub enum MessageOutcome {
     Ignored,
     Handled,
+    /// No command ran, because the message must follow the one at the offset `behind`. It holds back `lanes` itself.
+    Blocked {
+        behind: u64,
+        lanes: Vec<Lane>,
+    },
     /// The message or the application's code is at fault. `reason` may be stored, so it must not quote the message.
+    /// Later messages in `lanes` must wait for it.
     Invalid {
         reason: String,
         detail: String,
+        lanes: Vec<Lane>,
     },
-    /// An aggregate gave a retryable rejection. `reason` may be stored, so it must not quote the message.
+    /// One of `targets` gave a retryable rejection. `reason` may be stored, so it must not quote the message.
     Retryable {
         reason: String,
         detail: String,
+        targets: Vec<StreamName>,
     },
     /// Some commands did not run, because an earlier message holds them up or the batch ran out of time.
     Postponed,

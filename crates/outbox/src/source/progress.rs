@@ -11,15 +11,17 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use metrics::Counter;
+use phalanx_actors::names::StreamName;
 use phalanx_base::settings::{SourceSettings, SourceStart};
 use tokio::time::Instant;
 
 use super::calls::not_ready;
 use super::inbox::{MessageOutcome, SourceMessage};
+use super::parking;
 use super::reader::{Fetched, ReadError, Topic};
 use super::seek::{SeekError, SeekRefusal};
 use super::status::{Blocker, SourcePartition, SourceState, SourceStatus, message_counter};
-use crate::source_state::{Fingerprint, MAX_PARKED, StoredSource};
+use crate::source_state::{Awaits, Fingerprint, MAX_PARKED, Parking, ShardPositions, StoredSource};
 
 /// How many messages, starting at the partition's current offset, are considered for the next batch.
 const WINDOW_MESSAGES: usize = 1000;
@@ -48,6 +50,10 @@ pub(super) struct Partition {
     finished: BTreeSet<u64>,
     /// When each message that awaits a retry got its first retryable rejection, keyed by offset.
     rejected_at: BTreeMap<u64, Instant>,
+    /// The offsets of parked messages whose aggregate may have a new event.
+    pub(super) woken: BTreeSet<u64>,
+    /// The aggregates of the messages that await a new event, by offset. They are known after an attempt in this term.
+    pub(super) watched: BTreeMap<u64, Vec<StreamName>>,
     /// When the partition's `last_read` message was last checked against the broker's copy.
     verified_at: Option<Instant>,
 }
@@ -78,8 +84,8 @@ pub(super) struct Progress {
     mismatch: Option<String>,
     /// See [`Topic::degraded`].
     degraded: Option<String>,
-    pub(super) handled: Counter,
-    pub(super) ignored: Counter,
+    handled: Counter,
+    ignored: Counter,
     parked: Counter,
 }
 
@@ -223,6 +229,7 @@ impl Progress {
         self.stored.header.truncated = None;
         self.stored.header.last_read.clear();
         self.stored.header.skipped.clear();
+        self.stored.header.handled.clear();
         self.partitions.clear();
         for &partition in topic.unavailable.keys() {
             self.partitions.entry(partition).or_default().awaits_start = true;
@@ -360,11 +367,7 @@ impl Progress {
             deleted.remove(&message.offset);
         }
         for &offset in &deleted {
-            let outcome = MessageOutcome::Invalid {
-                reason: "not-found: the broker deleted the message while it waited".to_owned(),
-                detail: String::new(),
-            };
-            self.record_at(partition, offset, outcome, now)?;
+            self.park(partition, offset, Parking::deleted(), now)?;
         }
         Ok(!deleted.is_empty())
     }
@@ -400,7 +403,14 @@ impl Progress {
         let batch: Vec<SourceMessage> = rest
             .take(WINDOW_MESSAGES)
             .filter(|it| !is_finished(it.offset))
-            .map(|it| SourceMessage::new(topic, partition, it))
+            .map(|it| {
+                SourceMessage::new(
+                    topic,
+                    partition,
+                    it,
+                    stored.was_handled(partition, it.offset),
+                )
+            })
             .collect();
         let next = batch.first().map_or(fetched.next, |it| it.offset);
         state.finished.retain(|at| *at >= next);
@@ -420,49 +430,160 @@ impl Progress {
         outcome: MessageOutcome,
         now: Timestamp,
     ) -> Result<bool, Blocker> {
-        self.record_at(message.partition, message.offset, outcome, now)
-    }
-
-    fn record_at(
-        &mut self,
-        partition: u32,
-        offset: u64,
-        outcome: MessageOutcome,
-        now: Timestamp,
-    ) -> Result<bool, Blocker> {
+        let (partition, offset) = (message.partition, message.offset);
         let blocker = |state: SourceState, reason: &str| {
             (state, format!("message {partition}-{offset}: {reason}"))
         };
         let state = self.partitions.entry(partition).or_default();
-        let mut park_reason = None;
-        match outcome {
-            MessageOutcome::Ignored => self.ignored.increment(1),
-            MessageOutcome::Handled => self.handled.increment(1),
-            MessageOutcome::Invalid { reason, .. } => park_reason = Some(reason),
+        match &outcome {
             MessageOutcome::Retryable { reason, .. } => {
                 let since = state.rejected_at.entry(offset).or_insert_with(Instant::now);
                 if since.elapsed() < self.settings.retry_for() {
-                    return Err(blocker(SourceState::Waiting, &reason));
+                    return Err(blocker(SourceState::Waiting, reason));
                 }
-                park_reason = Some(reason);
             }
             MessageOutcome::Postponed => return Ok(false),
             MessageOutcome::Unavailable(reason) => {
-                return Err(blocker(SourceState::Failing, &reason));
+                return Err(blocker(SourceState::Failing, reason));
             }
+            _ => {}
         }
-        if let Some(reason) = &park_reason {
-            if !self.stored.park(partition, offset, reason, now) {
-                let reason =
-                    format!("{MAX_PARKED} messages are parked already; retry or skip some of them");
-                return Err(blocker(SourceState::Stopped, &reason));
+        let Some(parking) = self.parking_for(message, outcome) else {
+            self.finish(partition, offset);
+            return Ok(false);
+        };
+        self.park(partition, offset, parking, now).map(|()| true)
+    }
+
+    /// How to park a message with this outcome. Counts one that is handled or ignored.
+    fn parking_for(&mut self, message: &SourceMessage, outcome: MessageOutcome) -> Option<Parking> {
+        match outcome {
+            MessageOutcome::Ignored => self.ignored.increment(1),
+            MessageOutcome::Handled => self.handled.increment(1),
+            MessageOutcome::Blocked { behind, lanes } => {
+                return Some(Parking::blocked(message.partition, behind, lanes));
             }
-            phalanx_base::warn!(source = self.name, partition, offset, %reason, "parked a message");
-            self.parked.increment(1);
+            MessageOutcome::Invalid { reason, lanes, .. } => {
+                return Some(Parking::invalid(reason, lanes));
+            }
+            MessageOutcome::Retryable {
+                reason, targets, ..
+            } => {
+                let state = self.partitions.entry(message.partition).or_default();
+                state.watched.insert(message.offset, targets);
+                return Some(Parking::early(reason));
+            }
+            MessageOutcome::Postponed | MessageOutcome::Unavailable(_) => {}
         }
+        None
+    }
+
+    fn finish(&mut self, partition: u32, offset: u64) {
         self.stored.waiting.remove(&(partition, offset));
-        state.finished.insert(offset);
-        Ok(park_reason.is_some())
+        self.partitions
+            .entry(partition)
+            .or_default()
+            .finished
+            .insert(offset);
+    }
+
+    fn park(
+        &mut self,
+        partition: u32,
+        offset: u64,
+        parking: Parking,
+        now: Timestamp,
+    ) -> Result<(), Blocker> {
+        let (reason, awaits) = (parking.reason.clone(), parking.awaits);
+        if !self.stored.park(partition, offset, parking, now) {
+            let reason = format!(
+                "message {partition}-{offset}: {MAX_PARKED} messages are parked already, or wait for those that are; \
+                 retry or skip the parked ones"
+            );
+            return Err((SourceState::Stopped, reason));
+        }
+        if !matches!(awaits, Awaits::Offset(_)) {
+            self.report_parked(partition, offset, &reason);
+        }
+        self.finish(partition, offset);
+        Ok(())
+    }
+
+    fn report_parked(&self, partition: u32, offset: u64, reason: &str) {
+        phalanx_base::warn!(source = self.name, partition, offset, %reason, "parked a message");
+        self.parked.increment(1);
+    }
+
+    /// Records the outcome of another attempt at a parked or blocked message. `positions` hold its results.
+    pub(super) fn record_retry(
+        &mut self,
+        message: &SourceMessage,
+        outcome: MessageOutcome,
+        positions: &ShardPositions,
+    ) {
+        if matches!(
+            outcome,
+            MessageOutcome::Postponed | MessageOutcome::Unavailable(_)
+        ) {
+            return;
+        }
+        let key = (message.partition, message.offset);
+        if let Some(parking) = self.parking_for(message, outcome.clone()) {
+            self.park_again(key.0, key.1, parking);
+        } else if outcome == MessageOutcome::Ignored {
+            // An entry without outcomes would count as skipped, and no seek would read the message again.
+            self.stored.entries.remove(&key);
+        } else if let Some(entry) = self.stored.entries.get_mut(&key) {
+            entry.retried = Some(positions.clone());
+        }
+    }
+
+    /// Changes why a message is parked.
+    pub(super) fn park_again(&mut self, partition: u32, offset: u64, parking: Parking) {
+        self.partitions
+            .entry(partition)
+            .or_default()
+            .woken
+            .remove(&offset);
+        let Some(entry) = self.stored.entries.get_mut(&(partition, offset)) else {
+            return;
+        };
+        let is_blocked = |awaits: Awaits| matches!(awaits, Awaits::Offset(_));
+        let is_news = is_blocked(entry.awaits) && !is_blocked(parking.awaits);
+        entry.message.reason.clone_from(&parking.reason);
+        (entry.awaits, entry.lanes) = (parking.awaits, parking.lanes);
+        if is_news {
+            self.report_parked(partition, offset, &parking.reason);
+        }
+    }
+
+    /// The offsets of the partition's parked and blocked messages that are to be tried again.
+    pub(super) fn due(&self, partition: u32) -> BTreeSet<u64> {
+        let state = self.partitions.get(&partition);
+        state.map_or_else(BTreeSet::new, |it| {
+            parking::due(&self.stored, partition, &it.woken)
+        })
+    }
+
+    /// The partitions and offsets of the messages that await a new event, each with its aggregates if they are known.
+    pub(super) fn early(&mut self) -> BTreeMap<(u32, u64), Vec<StreamName>> {
+        let entries = self
+            .stored
+            .unresolved()
+            .filter(|it| it.awaits == Awaits::Event);
+        let mut early: BTreeMap<_, _> = entries
+            .map(|it| ((it.message.partition, it.message.offset), Vec::new()))
+            .collect();
+        for (&partition, state) in &mut self.partitions {
+            state
+                .woken
+                .retain(|it| early.contains_key(&(partition, *it)));
+            state.watched.retain(|offset, targets| {
+                let known = early.get_mut(&(partition, *offset));
+                known.map(|it| it.clone_from(targets)).is_some()
+            });
+        }
+        early
     }
 
     pub(super) fn status(&self) -> SourceStatus {
@@ -506,6 +627,7 @@ impl Progress {
         let lag: Option<u64> = status.partitions.iter().map(|it| it.lag).sum();
         status.lag = lag.filter(|_| knows_ends);
         status.parked = self.stored.parked().count() as u64;
+        status.blocked = self.stored.unresolved().count() as u64 - status.parked;
         status
     }
 }

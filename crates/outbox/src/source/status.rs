@@ -59,6 +59,9 @@ pub struct SourceStatus {
     pub lag: Option<u64>,
     /// The number of parked messages.
     pub parked: u64,
+    /// How many later messages wait for the parked ones. They follow once those are retried or skipped.
+    #[serde(default)]
+    pub blocked: u64,
     pub partitions: Vec<SourcePartition>,
 }
 
@@ -91,6 +94,7 @@ impl SourceStatus {
             node: None,
             lag: None,
             parked: 0,
+            blocked: 0,
             partitions: Vec::new(),
         }
     }

@@ -1,9 +1,11 @@
 //! Reads one source during one term of shard 0, and carries out an operator's requests for it.
 
+mod retries;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use phalanx_actors::request::{Failure, FailureKind};
@@ -15,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::calls::{Action, SourceError, SourceRefusal, not_ready};
 use super::inbox::{MessageOutcome, SourceInbox, SourceMessage};
+use super::parking::Holds;
 use super::progress::Progress;
 use super::reader::{Fetched, ReadError, Reader, Topic};
 use super::seek::{SeekError, SeekTarget, SourceMove};
@@ -63,6 +66,8 @@ pub(super) struct Worker {
     /// Limits the partitions in progress. Each holds a permit from the start of a fetch until the outcomes of
     /// the fetched messages are recorded.
     permits: Semaphore,
+    /// Held while parked or blocked messages are tried again or skipped.
+    retrying: tokio::sync::Mutex<()>,
     /// Wakes the partitions' tasks after each refresh of the topic's metadata, and after each operator request. The
     /// value is `false` until the first refresh.
     pub(super) refreshed: watch::Sender<bool>,
@@ -91,14 +96,16 @@ impl Worker {
             store: Arc::clone(store),
             progress: Mutex::new(Progress::new(&source.name, &source.settings, stored)),
             permits: Semaphore::new(CONCURRENT_PARTITIONS as usize),
+            retrying: tokio::sync::Mutex::new(()),
             refreshed: watch::Sender::new(false),
         }
     }
 
     /// Runs until it is cancelled.
     pub(super) async fn run(self: Arc<Self>) {
-        join(
+        join3(
             Box::pin(self.keep_refreshing()),
+            Box::pin(self.watch_aggregates()),
             Box::pin(self.read_partitions()),
         )
         .await;
@@ -226,7 +233,10 @@ impl Worker {
         );
         // With more partitions than permits, do not long-poll idle ones: each would hold a permit while it waits.
         let may_poll = progress.partitions.len() <= CONCURRENT_PARTITIONS as usize;
-        let is_due = may_poll || state.end != offset || state.blocker.is_some();
+        let is_due = may_poll
+            || state.end != offset
+            || state.blocker.is_some()
+            || !progress.due(partition).is_empty();
         (is_due && state.unavailable.is_none() && progress.blocker().is_none()).then_some(offset)
     }
 
@@ -237,6 +247,17 @@ impl Worker {
         let Some(offset) = self.next_offset(partition) else {
             return false;
         };
+        // Reading waits meanwhile. Otherwise a busy aggregate's new messages would be blocked as fast as old ones leave.
+        if !self.progress.lock().due(partition).is_empty() {
+            let _retrying = self.retrying.lock().await;
+            let Err(failure) = Box::pin(self.retry_due(partition)).await else {
+                self.progress.lock().set_blocker(partition, None);
+                return true;
+            };
+            let blocker = (SourceState::Failing, failure.detail);
+            self.progress.lock().set_blocker(partition, Some(blocker));
+            return false;
+        }
         match self.fetch(partition, offset).await {
             Ok(fetched) => self.apply_fetched(partition, &fetched, must_save).await,
             Err(error) => {
@@ -303,9 +324,7 @@ impl Worker {
         }
         loop {
             let batch = self.progress.lock().advance(partition, fetched);
-            // Store a newly parked message before applying the next batch, which may hold later messages for the same
-            // aggregate. If the message was parked because it cannot be mapped, its aggregate is unknown, so the rest
-            // of its own batch has already run.
+            // Store a newly parked message before applying the next batch, so that it is parked for the next leader too.
             if *must_save && let Err(failure) = self.save().await {
                 let blocker = (SourceState::Failing, failure.detail);
                 self.progress.lock().set_blocker(partition, Some(blocker));
@@ -340,7 +359,8 @@ impl Worker {
             let starting = MessageOutcome::Unavailable("the node is still starting".to_owned());
             return (vec![starting], ShardPositions::new());
         };
-        inbox.apply(&self.source.settings.inbox, batch).await
+        let holds = Holds::before(&self.progress.lock().stored, batch);
+        inbox.apply(&self.source.settings.inbox, batch, holds).await
     }
 
     pub(super) async fn act(&self, action: Action) -> Result<(), SourceError> {
@@ -356,10 +376,7 @@ impl Worker {
             }
             Action::Resume { accept_gap } => self.resume(accept_gap).await?,
             Action::Retry(id) => Box::pin(self.retry(&id)).await?,
-            Action::Skip(id) => {
-                let (partition, offset) = self.find_parked(&id)?;
-                self.progress.lock().stored.skip(partition, offset);
-            }
+            Action::Skip(id) => self.skip(&id).await?,
         }
         Ok(self.commit().await?)
     }
@@ -431,78 +448,5 @@ impl Worker {
         }
         self.progress.lock().resume();
         Ok(())
-    }
-
-    fn find_parked(&self, id: &str) -> Result<(u32, u64), SourceRefusal> {
-        let progress = self.progress.lock();
-        let found = progress.stored.parked().find(|it| it.id == id);
-        found
-            .map(|it| (it.partition, it.offset))
-            .ok_or(SourceRefusal::UnknownMessage)
-    }
-
-    async fn retry(&self, id: &str) -> Result<(), SourceError> {
-        let (partition, offset) = self.find_parked(id)?;
-        // Refuse until `rewind_after_recovery` has run. It detects losses by looking at the highest position that
-        // the source depends on in each shard. A retry would add a higher, intact position, and so hide a loss.
-        self.require_rewound()?;
-        let batch = [self.fetch_parked(partition, offset).await?];
-        let (mut outcomes, positions) = self.apply(&batch).await;
-        let mut progress = self.progress.lock();
-        match outcomes.pop().unwrap_or(MessageOutcome::Postponed) {
-            MessageOutcome::Ignored => {
-                progress.ignored.increment(1);
-                // An entry without outcomes would count as skipped, and no seek would read the message again.
-                progress.stored.entries.remove(&(partition, offset));
-                return Ok(());
-            }
-            MessageOutcome::Handled => progress.handled.increment(1),
-            MessageOutcome::Invalid { reason, detail }
-            | MessageOutcome::Retryable { reason, detail } => {
-                return Err(SourceRefusal::StaysParked(format!("{reason} ({detail})")).into());
-            }
-            MessageOutcome::Postponed => {
-                return Err(
-                    not_ready("the inbox postponed the message's commands; try again").into(),
-                );
-            }
-            MessageOutcome::Unavailable(reason) => return Err(not_ready(reason).into()),
-        }
-        if let Some(entry) = progress.stored.entries.get_mut(&(partition, offset)) {
-            entry.retried = Some(positions);
-        }
-        Ok(())
-    }
-
-    async fn fetch_parked(
-        &self,
-        partition: u32,
-        offset: u64,
-    ) -> Result<SourceMessage, SourceError> {
-        self.describe().await?;
-        let replaced = self.progress.lock().replaced();
-        if let Some(reason) = replaced {
-            return Err(SourceRefusal::StaysParked(reason).into());
-        }
-        let messages = match self.fetch(partition, offset).await {
-            Ok(fetched) if fetched.next > offset => fetched.messages,
-            Ok(_) => return Err(not_ready("the broker did not return the message in time").into()),
-            Err(error @ (ReadError::Unavailable(_) | ReadError::Throttled(_))) => {
-                return Err(not_ready(error).into());
-            }
-            Err(error @ ReadError::Diverged { .. }) => {
-                return Err(SourceRefusal::StaysParked(error.to_string()).into());
-            }
-            Err(ReadError::Dropped { .. } | ReadError::BeyondEnd { .. }) => Vec::new(),
-        };
-        let Some(message) = messages.first().filter(|it| it.offset == offset) else {
-            let reason = "the broker no longer has the message, so it can only be skipped";
-            return Err(SourceRefusal::StaysParked(reason.to_owned()).into());
-        };
-        Ok(SourceMessage::new(
-            self.source.settings.topic_or_stream(),
-            partition,
-            message,
-        ))
     }
 }

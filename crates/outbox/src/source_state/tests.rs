@@ -45,7 +45,7 @@ fn a_restored_offset_is_never_ahead_of_the_outcomes_and_not_far_behind() {
 fn a_restore_parks_a_message_again_if_its_retry_was_lost() {
     let mut source = after(10);
     for (offset, retried_at) in [(1, None), (2, Some(8)), (3, Some(9)), (8, None)] {
-        assert!(source.park(0, offset, "r", NOW));
+        assert!(source.park(0, offset, Parking::default(), NOW));
         let entry = source.entries.get_mut(&(0, offset)).unwrap();
         entry.retried = retried_at.map(|position| ShardPositions::from([(1, position)]));
     }
@@ -58,11 +58,11 @@ fn a_restore_parks_a_message_again_if_its_retry_was_lost() {
 fn parking_is_bounded_and_a_retry_makes_room() {
     let mut source = after(0);
     for offset in 0..MAX_PARKED as u64 {
-        assert!(source.park(0, offset, "r", NOW));
+        assert!(source.park(0, offset, Parking::default(), NOW));
     }
-    assert!(!source.park(1, 0, "r", NOW));
+    assert!(!source.park(1, 0, Parking::default(), NOW));
     source.entries.get_mut(&(0, 7)).unwrap().retried = Some(ShardPositions::new());
-    assert!(source.park(1, 0, "r", NOW));
+    assert!(source.park(1, 0, Parking::default(), NOW));
     assert_eq!(source.entries.len(), MAX_PARKED);
 }
 
@@ -78,7 +78,7 @@ fn an_idle_source_takes_no_checkpoint() {
 #[test]
 fn a_new_start_removes_the_old_keys() {
     let mut source = after(5);
-    assert!(source.park(0, 1, "r", NOW));
+    assert!(source.park(0, 1, Parking::default(), NOW));
     source.waiting.extend([(0, 5), (0, 7), (1, 0)]);
     let mut content = content_of(&source);
     assert_eq!(StoredSource::load(&content, "s").unwrap(), Some(source));
@@ -90,7 +90,7 @@ fn a_new_start_removes_the_old_keys() {
 #[test]
 fn stored_values_keep_their_bytes() {
     let mut source = after(1);
-    assert!(source.park(0, 0, "r", NOW));
+    assert!(source.park(0, 0, Parking::default(), NOW));
     source.waiting.extend([(0, 1), (0, 3)]);
     let changes = source.changes("s", &Content::default()).into_iter();
     let lines: Vec<String> = changes
@@ -113,7 +113,7 @@ fn stored_values_keep_their_bytes() {
 fn a_restore_remembers_the_skipped_messages_since_a_seek_may_read_any_again() {
     let mut source = after(10);
     for offset in [1, 9] {
-        assert!(source.park(0, offset, "r", NOW));
+        assert!(source.park(0, offset, Parking::default(), NOW));
         source.skip(0, offset);
     }
     let source = restored(&source, 8);
@@ -124,10 +124,10 @@ fn a_restore_remembers_the_skipped_messages_since_a_seek_may_read_any_again() {
 #[test]
 fn a_restore_reads_an_evicted_message_again_if_its_retry_was_lost() {
     for (mut source, expected) in [(after(10), 4), (restored(&after(10), 10), 5)] {
-        assert!(source.park(0, 5, "r", NOW));
+        assert!(source.park(0, 5, Parking::default(), NOW));
         source.entries.get_mut(&(0, 5)).unwrap().retried = Some(ShardPositions::from([(1, 11)]));
         for offset in 0..MAX_PARKED as u64 {
-            assert!(source.park(1, offset, "r", NOW));
+            assert!(source.park(1, offset, Parking::default(), NOW));
         }
         source.take_checkpoint();
         assert_eq!(source.highest_position(1), 11);
@@ -141,7 +141,7 @@ fn a_restore_waits_for_the_unapplied_messages_that_it_reads_again() {
     let mut source = after(10);
     source.waiting.insert((0, 10));
     for offset in [1, 9] {
-        assert!(source.park(0, offset, "r", NOW));
+        assert!(source.park(0, offset, Parking::default(), NOW));
     }
     assert_eq!(
         restored(&source, 8).waiting,

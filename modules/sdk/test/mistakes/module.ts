@@ -140,7 +140,14 @@ const Noted = defineTransaction({ seat }, {
 defineModule({ api: 3, aggregates, ...rest, transactions: { Book, Noted } });
 defineModule({ api: 3, aggregates, ...rest, inboxes: { shop: { map: (body) => [{ transaction: "Book", body: { seat: body.seat }, retryable: ["full"] }] } } });
 // @ts-expect-error inboxes.shop.map: the transaction Book has no field 'saet'
-defineModule({ api: 3, aggregates, ...rest, inboxes: { shop: { map: (body) => [{ transaction: "Book", body: { saet: body.seat } }] } } });
+defineModule({ api: 3, aggregates, ...rest, inboxes: { shop: { map: (body) => [{ transaction: "Book", body: { saet: body.seat }, retryable: [] }] } } });
+// @ts-expect-error inboxes.shop.map: the transaction Book needs retryable
+defineModule({ api: 3, aggregates, ...rest, inboxes: { shop: { map: (body) => [{ transaction: "Book", body: { seat: body.seat } }] } } });
+const door = defineAggregate({ rejections: ["locked"], commands: { Open: { decide: () => ({ rejection: "locked" }) } }, events: {} });
+const bell = defineAggregate({ commands: { Ring: { decide: () => [] } }, events: {} });
+defineModule({ api: 3, aggregates: { door, bell }, inboxes: { hall: { map: () => [{ send: "door", id, command: "Open", retryable: [] }, { send: "bell", id, command: "Ring" }] } } });
+// @ts-expect-error inboxes.hall.map: the command door.Open needs retryable
+defineModule({ api: 3, aggregates: { door, bell }, inboxes: { hall: { map: () => [{ send: "door", id, command: "Open", retryable: [] }, { send: "door", id, command: "Open" }] } } });
 
 // Events and states.
 const state = { isDone: z.boolean().default(false) };

@@ -70,7 +70,7 @@ async function compareZones(ask: Ask) {
 async function compareEqualBodies(ask: Ask) {
   const memory: World<unknown> = world<{ api: number }[]>(edges);
   const signature = { "X-Shopify-Hmac-Sha256": createHmac("sha256", SECRET).update("{}").digest("base64") };
-  const deliveries = [["a", true, null], ["b", true, "conflict"], ["a", true, null], ["c", false, null], ["d", false, null]] as const;
+  const deliveries = [["a", true, null], ["b", true, "event-conflict"], ["a", true, null], ["c", false, null], ["d", false, null]] as const;
   for (const [delivery, isSigned, expected] of deliveries) {
     assert.equal(rejectionOf(await ask("inbox/stock", {}, { delivery, ...(isSigned && signature) })), expected, `${delivery} on the node`);
     assert.equal(memory.receive("stock", {}, { delivery }, isSigned ? {} : { principal: "clerk" }).rejection, expected, `${delivery} in the world`);

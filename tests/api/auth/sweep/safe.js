@@ -88,7 +88,7 @@ export default {
     },
   },
   inboxes: {
-    letters: { id: ({ id }) => id, map: ({ kind, id }) => [{ transaction: "Inspect", body: { kind, id } }] },
+    letters: { id: ({ id }) => id, map: ({ kind, id }) => [{ transaction: "Inspect", body: { kind, id }, retryable: [] }] },
   },
   transactions: {
     Inspect: {

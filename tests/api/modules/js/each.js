@@ -9,5 +9,5 @@ export default {
       decide: (_states, { ids, command, body }) => ids.map((id) => ({ send: "script", id, command, body })),
     },
   },
-  inboxes: { relay: { id: ({ id }) => id, map: ({ sends }) => sends } },
+  inboxes: { relay: { id: ({ id }) => id, map: ({ sends }) => sends.map((it) => ({ retryable: [], ...it })) } },
 };

@@ -1,9 +1,9 @@
 //! The ledger of one topic: each record that was written, what must become of it, and whether the broker still has it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::records::{Fate, Record};
+use super::records::{Fate, Fault, Record};
 use super::reference::Reading;
 
 /// Why the reference cannot read a committed record.
@@ -22,6 +22,17 @@ pub(super) struct Entry {
     pub(super) removal: Option<Removal>,
     /// Whether the source has been paused since before the record was written.
     pub(super) is_unread: bool,
+    /// Why it was parked, if the operator has skipped it.
+    pub(super) skipped: Option<String>,
+}
+
+impl Entry {
+    /// Whether the broker deleted the record while it waited for another attempt, so that it had to be skipped.
+    fn is_lost(&self) -> bool {
+        let is_deleted =
+            |reason: &String| reason.starts_with("not-found") || self.record.fault.is_some();
+        self.removal.is_some() && self.skipped.as_ref().is_some_and(is_deleted)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -33,14 +44,6 @@ pub(super) struct Partition {
     pub(super) settled: u64,
     /// The gaps at which the source has stopped.
     pub(super) gaps: Vec<Range<u64>>,
-}
-
-/// What the node shows of a source's work.
-pub(super) struct Observed {
-    /// The amounts of each account.
-    pub(super) deposits: Vec<Vec<i64>>,
-    /// The reasons, by id.
-    pub(super) parked: BTreeMap<String, String>,
 }
 
 impl Partition {
@@ -72,6 +75,7 @@ impl Partition {
     fn is_excused(&self, offset: u64, entry: &Entry) -> bool {
         match entry.removal {
             None => false,
+            Some(_) if entry.is_lost() => true,
             Some(Removal::Silent) => true,
             Some(Removal::Retention) => self.is_in_gap(offset),
         }
@@ -86,25 +90,30 @@ impl Partition {
     }
 }
 
+/// Whether an account may get `first` before `second`. Only a record whose mapping has failed can be overtaken, by one
+/// with another key, because its account is not known.
+fn may_precede(first: &Record, second: &Record) -> bool {
+    let is_unmapped = matches!(second.fault, Some((Fault::Mapping, _)));
+    first.amount < second.amount || (is_unmapped && first.key != second.key)
+}
+
 /// Asserts that each record before the source's `offsets` has met its fate, and that nothing else has happened.
-pub(super) fn audit(partitions: &[Partition], offsets: &[u64], observed: &Observed) {
-    let mut payments = BTreeSet::new();
+/// `deposits` are the amounts of each account.
+pub(super) fn audit(partitions: &[Partition], offsets: &[u64], deposits: &[Vec<i64>]) {
+    let mut payments = BTreeMap::new();
     let mut missing = Vec::new();
     for (number, partition) in partitions.iter().enumerate() {
         for (&offset, entry) in &partition.entries {
             let (id, record) = (format!("{number}-{offset}"), &entry.record);
-            let reason = observed.parked.get(&id);
-            // A message that the broker deletes while it waits for another attempt is parked.
-            let is_lost =
-                entry.removal.is_some() && reason.is_some_and(|it| it.starts_with("not-found"));
+            let (reason, is_lost) = (&entry.skipped, entry.is_lost());
             assert!(
                 reason.is_none() || entry.fate == Fate::Parked || is_lost,
                 "{id} is parked with {reason:?}: {entry:?}"
             );
             let is_accounted_for = match entry.fate {
                 Fate::Applied => {
-                    payments.insert((record.account, record.amount));
-                    is_lost || observed.deposits[record.account].contains(&record.amount)
+                    payments.insert((record.account, record.amount), record);
+                    is_lost || deposits[record.account].contains(&record.amount)
                 }
                 Fate::Parked => reason.is_some(),
                 // These leave no trace but the source's counters.
@@ -116,15 +125,19 @@ pub(super) fn audit(partitions: &[Partition], offsets: &[u64], observed: &Observ
             }
         }
     }
-    for (account, amounts) in observed.deposits.iter().enumerate() {
-        assert!(
-            amounts.is_sorted_by(|a, b| a < b),
-            "account {account} has repeated or reordered deposits: {amounts:?}"
-        );
-        let stray = amounts
-            .iter()
-            .find(|it| !payments.contains(&(account, **it)));
-        assert!(stray.is_none(), "account {account} must not get {stray:?}");
+    for (account, amounts) in deposits.iter().enumerate() {
+        let record = |amount: &i64| {
+            let found = payments.get(&(account, *amount));
+            *found.unwrap_or_else(|| panic!("account {account} must not get {amount}"))
+        };
+        let records = Vec::from_iter(amounts.iter().map(record));
+        for (index, applied) in records.iter().enumerate() {
+            let wrong = records[..index].iter().find(|it| !may_precede(it, applied));
+            assert!(
+                wrong.is_none(),
+                "account {account} has repeated or reordered deposits: {wrong:?} before {applied:?}, in {amounts:?}"
+            );
+        }
     }
     assert!(
         missing.is_empty(),

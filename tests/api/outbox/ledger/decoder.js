@@ -6,6 +6,16 @@ const text = (bytes) => String.fromCharCode(...bytes);
 /** @type {(a: Uint8Array | null, b: number[] | null) => boolean} */
 const same = (a, b) => JSON.stringify(a && [...a]) === JSON.stringify(b);
 
+/** Faulty payments of this round and later ones fail, in the mapping or as a command. The test raises it. */
+const ROUND = 0;
+
+/** @type {(payment: {account: string, cents: number, fault?: string, round?: number}) => object[]} */
+function deposit({ account, cents, fault, round }) {
+  const failing = round >= ROUND && fault;
+  if (failing === "Mapping") throw new Error("the mapping has a bug");
+  return [{ send: "account", id: account, command: "Deposit", body: { amount_cents: failing ? "text" : cents }, retryable: [] }];
+}
+
 export default {
   api: 3,
   inboxes: {
@@ -24,7 +34,7 @@ export default {
         return payment;
       },
       id: (payment) => payment.id,
-      map: ({ type, account, cents }) => (type === "paid" ? [{ send: "account", id: account, command: "Deposit", body: { amount_cents: cents } }] : []),
+      map: (payment) => (payment.type === "paid" ? deposit(payment) : []),
     },
   },
 };

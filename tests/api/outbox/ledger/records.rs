@@ -63,6 +63,13 @@ pub(super) enum Content {
     OtherSubject,
 }
 
+/// What fails for a payment until the deployment at the end of its round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    Mapping,
+    Command,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     Applied,
@@ -82,7 +89,9 @@ pub(super) struct Record {
     pub(super) amount: i64,
     /// Without an id, the record's place identifies it.
     pub(super) has_id: bool,
-    key: Option<Vec<u8>>,
+    /// With the number of its round.
+    pub(super) fault: Option<(Fault, usize)>,
+    pub(super) key: Option<Vec<u8>>,
     odd_headers: Vec<(&'static str, Option<&'static [u8]>)>,
 }
 
@@ -124,6 +133,7 @@ impl Record {
             account: random.random_range(0..ACCOUNTS),
             amount,
             has_id: random.random(),
+            fault: None,
             key,
             odd_headers,
         }
@@ -170,6 +180,9 @@ impl Record {
             "type": event_type, "account": account, "cents": self.amount,
             "key": self.key, "has_binary_key": has_binary_key, "headers": self.odd_headers,
         });
+        if let Some((fault, round)) = self.fault {
+            (payment["fault"], payment["round"]) = (json!(format!("{fault:?}")), json!(round));
+        }
         if self.has_id {
             payment["id"] = id.as_str().into();
         }

@@ -10,8 +10,8 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::Upheaval;
-use super::book::{self, Entry, Observed, Partition};
-use super::records::{ACCOUNTS, Content, Fate, Inbox, Record, SHAPES, Shape, account_id};
+use super::book::{self, Entry, Partition};
+use super::records::{ACCOUNTS, Content, Fate, Fault, Inbox, Record, SHAPES, Shape, account_id};
 use super::reference::{Kind, Reference};
 use crate::outbox::sources::metric;
 use crate::outbox::support::SOON;
@@ -137,6 +137,11 @@ impl Plan {
     }
 }
 
+/// Whether no message is parked, or waits for a parked one.
+fn is_clear(status: &Value) -> bool {
+    status["parked"] == 0 && status["blocked"].as_u64().unwrap_or(0) == 0
+}
+
 pub(super) struct Seed {
     plan: Plan,
     random: StdRng,
@@ -144,6 +149,8 @@ pub(super) struct Seed {
     http: Client,
     partitions: Vec<Partition>,
     last_amount: i64,
+    /// How many rounds have ended.
+    round: usize,
     is_paused: bool,
     /// The counters `handled` and `ignored` at the round's start. After a kill, records are counted again.
     counted: Option<[usize; 2]>,
@@ -159,6 +166,7 @@ impl Seed {
             reference,
             http,
             last_amount: 0,
+            round: 0,
             is_paused: false,
             counted: None,
             steps: Vec::new(),
@@ -204,7 +212,8 @@ impl Seed {
         for account in self.accounts() {
             client::expect_success(&mut self.http, &client::open(&account));
         }
-        self.settle();
+        self.catch_up();
+        self.check_counters();
     }
 
     pub(super) fn note(&mut self, upheaval: Upheaval) {
@@ -362,7 +371,15 @@ impl Seed {
         };
         self.last_amount += 1;
         let place = (plan.kind, plan.topic.as_str(), plan.compacts());
-        Record::draw(random, place, (shape, content, self.last_amount))
+        let mut record = Record::draw(random, place, (shape, content, self.last_amount));
+        if content == Content::Payment
+            && shape != Shape::EventWithoutData
+            && random.random_ratio(1, 6)
+        {
+            let fault = *[Fault::Mapping, Fault::Command].choose(random).unwrap();
+            record.fault = Some((fault, self.round));
+        }
+        record
     }
 
     fn produce(&mut self, is_burst: bool) {
@@ -403,6 +420,7 @@ impl Seed {
                         fate,
                         removal: None,
                         is_unread: self.is_paused,
+                        skipped: None,
                     });
                 }
             }
@@ -443,9 +461,9 @@ impl Seed {
         }
     }
 
-    /// Lets the source read to the end, and checks the ledger.
-    pub(super) fn settle(&mut self) {
-        self.steps.push("Settle".to_owned());
+    /// Lets the source read to the end.
+    pub(super) fn catch_up(&mut self) {
+        self.steps.push("CatchUp".to_owned());
         if self.plan.kind == Kind::Nats {
             self.request("vacate", json!({}));
         }
@@ -465,7 +483,7 @@ impl Seed {
                 return None;
             }
             // The lag may not include the newest records yet, but the offsets must be true at any time.
-            if offsets != audited {
+            if offsets != audited && is_clear(&status) {
                 self.audit(&offsets);
                 audited.clone_from(&offsets);
             }
@@ -477,10 +495,54 @@ impl Seed {
             settled.is_some(),
             "the broker ends at {ends:?}, but the status stays {status}"
         );
+    }
+
+    /// Resolves the parked records, now that the round's faults are mended, and checks the ledger.
+    pub(super) fn settle(&mut self) {
+        self.steps.push("Settle".to_owned());
+        let mut status = Value::Null;
+        let cleared = wait::poll(SOON, || {
+            for parked in self.get("/parked")["parked"].as_array().unwrap() {
+                self.resolve(parked);
+            }
+            status = self.get("");
+            is_clear(&status).then_some(())
+        });
+        assert!(cleared.is_some(), "the status stays {status}");
+        let ends = Vec::from_iter(self.partitions.iter().map(|it| it.end));
+        self.audit(&ends);
         self.check_counters();
+        self.round += 1;
         for partition in &mut self.partitions {
             partition.settled = partition.end;
         }
+    }
+
+    /// Retries a faulty payment, and skips any other record. The audit judges each skip.
+    fn resolve(&mut self, parked: &Value) {
+        let (id, reason) = (
+            parked["id"].as_str().unwrap(),
+            parked["reason"].as_str().unwrap(),
+        );
+        let number = |field: &str| parked[field].as_u64().unwrap();
+        let (partition, offset) = (number("partition") as usize, number("offset"));
+        let entry = &self.partitions[partition].entries[&offset];
+        if entry.fate == Fate::Applied && entry.record.fault.is_some() {
+            let target = format!("/v1/sources/{}/parked/{id}/retry", self.plan.topic);
+            let answer = self.http.send(&Request::new("POST", &target));
+            // An attempt that has timed out may have handled it.
+            if matches!(answer.status, 200 | 404) || answer.text().contains("it must follow") {
+                return;
+            }
+            assert!(
+                answer.text().contains("can only be skipped"),
+                "{}",
+                answer.text()
+            );
+        }
+        self.post(&format!("parked/{id}/skip"));
+        let entry = self.partitions[partition].entries.get_mut(&offset).unwrap();
+        entry.skipped = Some(reason.to_owned());
     }
 
     fn accept_gap(&mut self, offsets: &[u64], status: &Value) {
@@ -498,21 +560,11 @@ impl Seed {
     }
 
     fn audit(&mut self, offsets: &[u64]) {
-        let (accounts, parked) = (self.accounts(), self.get("/parked"));
-        let text = |value: &Value| value.as_str().unwrap().to_owned();
-        let parked = parked["parked"].as_array().unwrap().iter();
-        let observed = Observed {
-            deposits: accounts
-                .iter()
-                .map(|it| inbox::amounts(&mut self.http, it))
-                .collect(),
-            parked: parked
-                .map(|it| (text(&it["id"]), text(&it["reason"])))
-                .collect(),
-        };
+        let accounts = self.accounts();
+        let deposits = Vec::from_iter(accounts.iter().map(|it| inbox::amounts(&mut self.http, it)));
         // This comes last, because Kafka may have compacted a record just before the source got there.
         self.read_back();
-        book::audit(&self.partitions, offsets, &observed);
+        book::audit(&self.partitions, offsets, &deposits);
     }
 
     /// Only the counters tell rejected, ignored and filtered records from lost ones, and from each other.

@@ -1,6 +1,6 @@
 // Inboxes that make deposits from what they find in a record. Each deposit's reference shows what its inbox saw.
 
-const deposit = (cents, reference) => [{ send: "account", id: "a", command: "Deposit", body: { amount_cents: cents, reference } }];
+const deposit = (cents, reference) => [{ send: "account", id: "a", command: "Deposit", body: { amount_cents: cents, reference }, retryable: [] }];
 const textOf = (bytes) => new TextDecoder().decode(bytes);
 
 export default {

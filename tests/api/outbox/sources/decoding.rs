@@ -18,7 +18,7 @@ const PREFIX: &str = "\0\0\0\0\x07";
 
 /// Inboxes without `decode`.
 const UNDECODED: &str = r#"
-const deposit = (cents) => [{ send: "account", id: "a", command: "Deposit", body: { amount_cents: cents } }];
+const deposit = (cents) => [{ send: "account", id: "a", command: "Deposit", body: { amount_cents: cents }, retryable: [] }];
 export default {
   api: 3,
   inboxes: {
@@ -155,7 +155,7 @@ fn decode_reads_another_content_type_and_ignores_or_parks() {
         &large,
     ];
     bus.send(
-        lines.map(|it| json!({"key": "a", "body": it, "headers": {"Content-Type": "text/csv"}})),
+        lines.map(|it| json!({"key": it.len().to_string(), "body": it, "headers": {"Content-Type": "text/csv"}})),
     );
     let site = read_by(&bus, DECODERS, "csv");
     site.wait_deposits("a", [1, 2, 2, 3]);

@@ -78,7 +78,7 @@ fn compaction_leaves_gaps_and_tombstones(bus: &mut Bus) {
         json!({"cleanup.policy": "compact", "segment.ms": 1, "min.cleanable.dirty.ratio": 0});
     bus.request("create", json!({"config": config}));
     let mut site = reading(&bus.source("plain"));
-    bus.send([unmappable("a", 99)]);
+    bus.send([with(unmappable("a", 99), "key", "a")]);
     site.wait_parked(&["0-0"]);
     site.store_progress();
     site.kill();
@@ -99,16 +99,17 @@ fn compaction_leaves_gaps_and_tombstones(bus: &mut Bus) {
         (bus.request("offsets", json!({})) == json!([2, 3, 5, 7, 8])).then_some(())
     });
     let site = site.serving();
-    site.wait_deposits("a", 1..=4);
+    site.wait_source(|it| it["blocked"] == 3);
+    site.wait_deposits("a", [1]);
     site.wait_counted("ignored", 1);
-    site.wait_caught_up();
     // The retry must not mistake the next record for the parked one.
     assert_problem(
         &site.send(&post("parked/0-0/retry")),
         409,
         "source-conflict",
     );
-    site.wait_parked(&["0-0"]);
+    site.act("parked/0-0/skip");
+    site.wait_deposits("a", 1..=4);
 }
 
 fn added_partitions_are_read_from_their_start(bus: &mut Bus) {

@@ -50,7 +50,7 @@ fn a_pause_survives_a_crash_and_the_lag_stays_visible() {
     let status = site.wait_source(|it| it["partitions"][0]["offset"] == 2);
     let expected = json!({
         "name": "bank", "kind": "nats", "topic": "deposits", "inbox": "payments",
-        "state": "running", "reason": null, "node": 1, "lag": 0, "parked": 0,
+        "state": "running", "reason": null, "node": 1, "lag": 0, "parked": 0, "blocked": 0,
         "partitions": [
             {"partition": 0, "offset": 2, "end": 2, "lag": 0, "state": "running", "reason": null, "has_gap": false},
         ],

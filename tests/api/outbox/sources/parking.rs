@@ -17,9 +17,9 @@ fn parked_messages_survive_a_crash_and_are_retried_after_a_fix_or_skipped() {
     let site = reading(&bus.source("plain"));
     bus.send([
         unmappable("a", 2),
-        message("a", "not JSON"),
-        message("a", ""),
-        message("a", json!({"refuse": "unknown payer"})),
+        message("b", "not JSON"),
+        message("b", ""),
+        message("b", json!({"refuse": "unknown payer"})),
         unmappable("a", 3),
         plain("a", 1),
     ]);
@@ -66,7 +66,7 @@ fn retrying_all_waits_after_a_deployment_and_reports_counts_in_an_outage() {
     };
     let site = prepared(configured(3, 2, &bus.source("plain")));
     // After the fix, the first message maps to a command whose body is invalid.
-    let invalid = message("a", json!({"account": "a", "cents": "1.5"}));
+    let invalid = message("b", json!({"account": "a-1", "cents": "1.5"}));
     bus.send([invalid, unmappable("a", 1)]);
     site.wait_parked(&["0-1", "0-2"]);
     site.store_progress();
@@ -136,8 +136,7 @@ fn a_retryable_rejection_is_parked_when_its_time_is_up() {
     let Some(mut bus) = Bus::nats("a source that stops waiting") else {
         return;
     };
-    let keys = "retry_for_s = 1\n[inboxes.payments]\nretryable = [\"account-not-open\"]\n";
-    let site = reading(&(bus.source("payments") + keys));
+    let site = reading(&(bus.source("payments") + "retry_for_s = 1\n"));
     bus.send([super::structured("late", 1)]);
     let reason = site.wait_parked(&["0-1"])[0]["reason"].to_string();
     assert!(reason.contains("account-not-open"), "{reason}");
@@ -147,7 +146,6 @@ fn a_retryable_rejection_is_parked_when_its_time_is_up() {
         "source-conflict",
     );
     site.ok(&client::open("late"));
-    assert_eq!(site.act("parked/0-1/retry"), json!({"id": "0-1"}));
     site.wait_deposits("late", [1]);
 }
 
@@ -157,7 +155,7 @@ fn a_full_list_of_parked_messages_stops_the_source_until_there_is_room() {
         return;
     };
     let site = reading(&bus.source("plain"));
-    bus.send(vec![message("a", "not JSON"); 1_001]);
+    bus.send(vec![message("b", "not JSON"); 1_001]);
     site.wait_source(|it| it["state"] == "stopped" && it["parked"] == 1_000);
     let status = site.wait_state("stopped", "parked already");
     assert_eq!(status["partitions"][0]["has_gap"], false);
@@ -211,6 +209,8 @@ fn a_purge_leaves_nothing_of_applied_or_parked_messages() {
     bus.send([deposit]);
     site.wait_source(|it| it["partitions"][0]["offset"] == 5);
     site.wait_parked(&["0-3"]);
+    site.act("parked/0-3/skip");
+    site.wait_source(|it| it["blocked"] == 0);
     point(&mut site.http(), "purged");
     for folder in &folders {
         assert_eq!(places(folder, MARKER), Vec::<String>::new());

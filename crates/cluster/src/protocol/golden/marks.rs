@@ -72,17 +72,17 @@ fn a_lasting_key_is_sent_inside_the_key() {
 }
 
 #[test]
-fn retryable_rejections_are_sent_inside_the_key() {
-    let lasting = command(Some("k")).lasting(None, None);
-    let typed = lasting.with_retryable(vec!["early".to_owned()]);
-    let key = concat!(
-        "\0",
-        r#"{"key":"k","cause":null,"timer":null,"retryable":["early"]}"#
-    );
-    assert_eq!(encode(&typed), encode(&command(Some(key))));
-    let (_, received) = decode_operation(&encode(&typed)).unwrap();
-    let sent = Operation::Command(typed);
-    assert_eq!(format!("{received:?}"), format!("{sent:?}"));
+fn retryable_rejections_and_an_events_checksum_are_sent_inside_the_key() {
+    for (checksum, field) in [(None, ""), (Some(7), r#","event_checksum":7"#)] {
+        let lasting = command(Some("k")).lasting(None, None);
+        let typed = lasting.mapped(vec!["early".to_owned()], checksum);
+        let fields = r#""key":"k","cause":null,"timer":null,"retryable":["early"]"#;
+        let key = format!("\0{{{fields}{field}}}");
+        assert_eq!(encode(&typed), encode(&command(Some(&key))));
+        let (_, received) = decode_operation(&encode(&typed)).unwrap();
+        let sent = Operation::Command(typed);
+        assert_eq!(format!("{received:?}"), format!("{sent:?}"));
+    }
 }
 
 #[test]

@@ -8,7 +8,6 @@ use phalanx_base::settings::InboxSettings;
 use phalanx_base::util::secret::SecretError;
 use phalanx_net::webhook_signature::Verifier;
 
-use super::mapping::Mapped;
 use crate::metrics;
 
 /// A section `[inboxes.NAME]` that cannot be used.
@@ -92,13 +91,9 @@ impl Inboxes {
         self.0.get(name)
     }
 
-    /// Extends each command's list of retryable rejection codes with those from the settings of inbox `name`.
-    pub(super) fn add_retryable(&self, name: &str, commands: &mut Mapped) {
-        if let Some(section) = self.get(name) {
-            for (_, command) in commands {
-                command.retryable.extend_from_slice(&section.retryable);
-            }
-        }
+    /// The rejections that the settings make retryable for every command of the inbox.
+    pub(super) fn retryable(&self, name: &str) -> &[String] {
+        self.get(name).map_or(&[], |it| &it.retryable)
     }
 
     pub(super) fn verifier(&self, name: &str) -> Option<&Verifier> {

@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use http::HeaderMap;
 use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::format::erasure::ERASED_CODE;
-use phalanx_actors::format::lasting::Outcome;
+use phalanx_actors::format::lasting::{Outcome, REMAPPED_CODE};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest, Origin};
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition};
@@ -21,7 +21,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::cloud_event::Event;
-use super::home;
+use super::{early, home};
 use crate::api::access::failures::ANY_TYPE;
 use crate::api::aggregates::command::{Command, is_public};
 use crate::api::app::App;
@@ -34,22 +34,23 @@ use crate::response::answers::{refusal, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
+const REPEATED: &str = "repeated";
+
 /// The outcome of one command.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "InboxCommandResult")]
 pub(super) struct CommandResult {
     /// The target's type. For a transaction, this is the type of its first aggregate, or `_transaction` if the
-    /// transaction was skipped after a conflict.
+    /// transaction follows a `repeated` command.
     aggregate_type: String,
     aggregate_id: String,
     /// The name of the command, or `transaction:NAME`.
     command: String,
-    /// `accepted` or `rejected`. Or `conflict`: the event was handled before, with other data or for another
-    /// principal, and nothing is applied now.
+    /// `accepted` or `rejected`. Or `repeated`: the event was handled under another mapping, and nothing is applied now.
     outcome: &'static str,
     /// The code of the rejection.
     rejection: Option<String>,
-    /// The log position of the outcome, for use in `after=`; null for a conflict or an erased aggregate.
+    /// The log position of the outcome, for use in `after=`; null if it is `repeated`, or the aggregate is erased.
     position: Option<String>,
     /// Whether the event was handled before.
     replayed: bool,
@@ -60,12 +61,12 @@ impl CommandResult {
         self.position.as_ref()?.parse().ok()
     }
 
-    fn conflict(sent: &InboxCommand) -> Self {
+    fn repeated(sent: &InboxCommand) -> Self {
         Self {
             aggregate_type: sent.target.aggregate_type().to_owned(),
             aggregate_id: sent.target.id().to_owned(),
             command: sent.command.name.clone(),
-            outcome: "conflict",
+            outcome: REPEATED,
             rejection: None,
             position: None,
             replayed: true,
@@ -130,7 +131,7 @@ impl<'a> Run<'a> {
     }
 
     /// Like [`Self::all`], but guards against replay attacks. If the `signed` bytes have already produced the same
-    /// kinds of commands under another event id, runs nothing, and reports each command as a conflict.
+    /// kinds of commands under another event id, runs nothing, and fails with a conflict.
     pub(super) async fn signed_webhook(
         &self,
         signed: &[u8],
@@ -146,10 +147,23 @@ impl<'a> Run<'a> {
         if commands.is_empty() || self.claim_signature(&claimed, event).await? {
             return self.all(std::slice::from_ref(event), commands).await;
         }
-        Ok(commands
-            .iter()
-            .map(|(_, it)| self.skip(event, it))
-            .collect())
+        Err(self.conflict(
+            event,
+            "the same signed body was received before, under another id",
+        ))
+    }
+
+    /// Counts and logs an event that contradicts an earlier one.
+    fn conflict(&self, event: &Event, detail: &str) -> Box<Problem> {
+        inbox_commands(self.inbox.name, "conflict").increment(1);
+        phalanx_base::warn!(
+            inbox = self.inbox.name,
+            source = for_log(&event.attributes.source),
+            id = for_log(&event.attributes.id),
+            detail,
+            "an event conflicts with an earlier one"
+        );
+        Box::new(Problem::new(Code::EventConflict, detail.to_owned()))
     }
 
     /// Runs all commands, and returns their outcomes in order or the first failure. Each command carries its
@@ -190,16 +204,16 @@ impl<'a> Run<'a> {
     /// rejection is an outcome, and does not stop the rest.
     pub(super) async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
         let mut finished = Vec::with_capacity(steps.len());
-        // After a conflict, skip the event's remaining commands. A deployment may have changed the mapping, so that
-        // commands which already ran now get new idempotency keys and would be applied twice.
-        let mut in_conflict: Option<&Event> = None;
+        // If an event's mapping has changed, skip its remaining commands. Those that already ran may now have other
+        // idempotency keys, and would be applied twice.
+        let mut remapped: Option<&Event> = None;
         for (index, event, command) in steps {
-            let result = match in_conflict.is_some_and(|it| std::ptr::eq(it, event)) {
+            let result = match remapped.is_some_and(|it| std::ptr::eq(it, event)) {
                 true => Ok(self.skip(event, command)),
                 false => self.one(event, command).await,
             };
-            if !self.inbox.is_typed() && result.as_ref().is_ok_and(|it| it.outcome == "conflict") {
-                in_conflict = Some(event);
+            if result.as_ref().is_ok_and(|it| it.outcome == REPEATED) {
+                remapped = Some(event);
             }
             let has_failed = result.is_err();
             finished.push((index, result.map_err(|it| failed(event, command, *it))));
@@ -211,7 +225,7 @@ impl<'a> Run<'a> {
     }
 
     fn skip(&self, event: &Event, sent: &InboxCommand) -> CommandResult {
-        let result = CommandResult::conflict(sent);
+        let result = CommandResult::repeated(sent);
         self.report(event, sent, &result, &[]);
         result
     }
@@ -224,7 +238,7 @@ impl<'a> Run<'a> {
             sent.to_mut().target = home;
         }
         let sent = &*sent;
-        let mut result = CommandResult::conflict(sent);
+        let mut result = CommandResult::repeated(sent);
         let mut stored = Vec::new();
         match self.decide(event, sent).await {
             Ok(Answer::Accepted(reply)) => {
@@ -238,10 +252,14 @@ impl<'a> Run<'a> {
                     None => "accepted",
                 };
             }
-            // An event with this `source` and `id` was handled before, with other data or for another principal.
-            // `result` already reports a conflict.
-            Ok(Answer::KeyReused) => {}
-            Ok(Answer::Rejected { code, .. }) if sent.retryable.contains(&code) => {
+            Ok(Answer::KeyReused) => {
+                return Err(self.conflict(
+                    event,
+                    "an event with this id was received before, with other data",
+                ));
+            }
+            Ok(Answer::Rejected { code, .. }) if code == REMAPPED_CODE => {}
+            Ok(Answer::Rejected { code, .. }) => {
                 inbox_commands(self.inbox.name, "retryable").increment(1);
                 let detail = format!("rejected with `{code}`, but a retry may succeed");
                 let problem = Problem::new(Code::RetryableRejection, detail);
@@ -264,11 +282,40 @@ impl<'a> Run<'a> {
     /// Submits the command. A final rejection is stored as a receipt, and so is returned inside
     /// `Answer::Accepted`. A retryable rejection is not stored, and is returned as [`Answer::Rejected`].
     async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, Box<Problem>> {
+        let mut retryable = self.app.inboxes.retryable(self.inbox.name).to_vec();
+        retryable.extend(sent.retryable.iter().flatten().cloned());
+        if sent.retryable.is_none() {
+            // Store no rejection until it is known whether its aggregate has events.
+            let targets = targets(self.app, sent);
+            let codes = targets.iter().flat_map(|it| early::codes_of(self.app, it));
+            let all = codes.chain(retryable.iter().cloned()).collect();
+            let answer = self.submit(event, sent, all).await?;
+            let Answer::Rejected { code, .. } = &answer else {
+                return Ok(answer);
+            };
+            if code == REMAPPED_CODE
+                || retryable.contains(code)
+                || self
+                    .in_time(early::is_early(self.app, &targets, code))
+                    .await?
+            {
+                return Ok(answer);
+            }
+        }
+        self.submit(event, sent, retryable).await
+    }
+
+    async fn submit(
+        &self,
+        event: &Event,
+        sent: &InboxCommand,
+        retryable: Vec<String>,
+    ) -> Result<Answer, Box<Problem>> {
         let request = self.request(event, &sent.command, Some(sent.key.clone()));
         let mut request = request.lasting(None, None);
         request.is_internal = sent.command.transaction().is_some()
             || (!self.inbox.is_typed() && !is_public(self.app, &sent.target, &sent.command.name));
-        let request = request.with_retryable(sent.retryable.clone());
+        let request = request.mapped(retryable, Some(sent.event_checksum));
         self.send(&sent.target, request).await
     }
 
@@ -281,19 +328,15 @@ impl<'a> Run<'a> {
         result: &CommandResult,
         stored: &[String],
     ) {
-        let is_repeat = result.replayed && result.position.is_some();
-        let outcome = if is_repeat {
-            "repeated"
-        } else {
-            result.outcome
-        };
+        let is_repeat = result.replayed;
+        let outcome = if is_repeat { REPEATED } else { result.outcome };
         inbox_commands(self.inbox.name, outcome).increment(1);
         let is_failure = !is_repeat && outcome != "accepted";
         activity::report(|| {
             let decided = match (&result.rejection, result.outcome) {
                 (Some(code), _) => format!("rejected: {code}"),
                 (None, "accepted") => activity::events(stored),
-                (None, _) => "conflict: the message came before, with other data".to_owned(),
+                (None, _) => "handled under another mapping".to_owned(),
             };
             let repeated = if is_repeat { ", repeated" } else { "" };
             Activity {
@@ -352,6 +395,16 @@ impl<'a> Run<'a> {
         let answer = command.route_by(self.app, self.deadline).await?;
         answer.map_err(|error| Box::new(error.into()))
     }
+}
+
+/// The aggregates that decide the command. A transaction that cannot be prepared has none.
+pub(super) fn targets(app: &App, sent: &InboxCommand) -> Vec<StreamName> {
+    let Some(name) = sent.command.transaction() else {
+        return vec![sent.target.clone()];
+    };
+    let (types, body) = (app.router.current_types(), sent.command.body.as_bytes());
+    let participants = types.participants(Some(name), body, app.router.layout());
+    participants.unwrap_or_default()
 }
 
 /// Truncates sender-controlled text.

@@ -1,7 +1,8 @@
 //! Applies a batch of messages from one partition of a source.
 //!
 //! The commands of one aggregate run in order, and stop at the first that gets no outcome. Different aggregates run
-//! concurrently. A transaction may touch any aggregate, so its message runs alone.
+//! concurrently. A transaction may touch any aggregate, so its message runs alone. A message that must wait for a
+//! parked one runs no command.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +13,7 @@ use futures_util::{StreamExt as _, stream};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::inboxes::InboxDefinition;
-use phalanx_outbox::{MessageOutcome, ShardPositions, SourceInbox, SourceMessage};
+use phalanx_outbox::{Holds, Lane, MessageOutcome, ShardPositions, SourceInbox, SourceMessage};
 
 use super::mapping::{MAX_COMMANDS, Mapper};
 use super::run::{Run, Step};
@@ -21,6 +22,7 @@ use crate::api::access::failures::screen_for_application;
 use crate::api::app::{App, unknown_names};
 use crate::api::effects::batch::CONCURRENT_AGGREGATES;
 use crate::metrics::{describe_inbox, inbox_events};
+use crate::response::code::Code;
 
 /// The time limit for each of a batch's two phases: mapping messages, and starting their commands. Remaining messages
 /// go to the next batch, so that the source's offset keeps advancing and a pause takes effect soon.
@@ -48,12 +50,13 @@ impl SourceInbox for AppInboxes {
         &'a self,
         inbox: &'a str,
         messages: &'a [SourceMessage],
+        holds: Holds,
     ) -> BoxFuture<'a, Applied> {
         Box::pin(async move {
             let Some(app) = self.0.upgrade() else {
                 return unavailable("the node is shutting down");
             };
-            Box::pin(apply(&app, inbox, messages)).await
+            Box::pin(apply(&app, inbox, messages, holds)).await
         })
     }
 }
@@ -69,7 +72,7 @@ fn is_invalid(outcome: &MessageOutcome) -> bool {
     matches!(outcome, MessageOutcome::Invalid { .. })
 }
 
-async fn apply(app: &App, name: &str, messages: &[SourceMessage]) -> Applied {
+async fn apply(app: &App, name: &str, messages: &[SourceMessage], holds: Holds) -> Applied {
     let began = Instant::now();
     let types = app.router.current_types();
     let Some(inbox) = types.inboxes().get(name) else {
@@ -79,7 +82,7 @@ async fn apply(app: &App, name: &str, messages: &[SourceMessage]) -> Applied {
         inbox,
         types: &types,
     };
-    let (mapped, mut outcomes) = Box::pin(map_all(app, &mapper, messages)).await;
+    let (mapped, mut outcomes) = Box::pin(map_all(app, &mapper, messages, holds)).await;
     // Outdated modules could ignore or refuse a message that the current ones accept.
     let needs_current_modules = inbox.is_of_module() || outcomes.iter().any(is_invalid);
     if needs_current_modules && unknown_names::may_be_behind(app, began).await {
@@ -88,6 +91,7 @@ async fn apply(app: &App, name: &str, messages: &[SourceMessage]) -> Applied {
     let batch = Batch {
         app,
         inbox,
+        originals: messages,
         messages: &mapped,
         began: Instant::now(),
     };
@@ -113,21 +117,40 @@ async fn map_all(
     app: &App,
     mapper: &Mapper<'_>,
     messages: &[SourceMessage],
+    mut holds: Holds,
 ) -> (Vec<MappedMessage>, Vec<MessageOutcome>) {
     let (began, mut commands) = (Instant::now(), 0);
     let (mut all, mut outcomes) = (Vec::new(), Vec::new());
     for message in messages {
+        let key = Lane::of_key(message.key.as_deref());
         let (mapped, outcome) = match source_message::map(app, mapper, message).await {
             Ok(mapped) if mapped.commands.is_empty() => (mapped, MessageOutcome::Ignored),
-            Ok(mapped) => (mapped, MessageOutcome::Handled),
+            Ok(mapped) if holds.is_empty() || message.is_handled => {
+                (mapped, MessageOutcome::Handled)
+            }
+            Ok(mapped) => {
+                let lanes = Lane::of_aggregates(&mapped.targets(app));
+                match holds.holder(message.offset, key, &lanes) {
+                    Some(behind) => (
+                        MappedMessage::default(),
+                        MessageOutcome::Blocked { behind, lanes },
+                    ),
+                    None => (mapped, MessageOutcome::Handled),
+                }
+            }
             Err(problem) => {
                 let problem = screen_for_application(app, problem.involving([mapper.inbox.name]));
                 (
                     MappedMessage::default(),
-                    source_message::mapping_failure(&problem),
+                    source_message::mapping_failure(&problem, key),
                 )
             }
         };
+        if let MessageOutcome::Invalid { lanes, .. } | MessageOutcome::Blocked { lanes, .. } =
+            &outcome
+        {
+            holds.add(message.offset, lanes);
+        }
         // If mapping failed with a temporary error, the aggregates that the message affects are unknown. End the
         // batch at that message, so that no later message overtakes it.
         let is_unavailable = matches!(outcome, MessageOutcome::Unavailable(_));
@@ -163,6 +186,7 @@ struct QueueResult {
 struct Batch<'a> {
     app: &'a App,
     inbox: &'a InboxDefinition,
+    originals: &'a [SourceMessage],
     messages: &'a [MappedMessage],
     began: Instant,
 }
@@ -253,9 +277,14 @@ impl Batch<'_> {
             for (_, command) in finished {
                 match command {
                     Ok(command) => result.positions.extend(command.stored_at()),
+                    // A record of release 0.6.0 has no checksum of its event, so another mapping looks like other data.
+                    Err(problem)
+                        if problem.code() == Code::EventConflict
+                            && self.originals[index].is_handled => {}
                     Err(problem) => {
                         let problem = screen_for_application(self.app, *problem);
-                        let outcome = source_message::command_failure(&problem);
+                        let outcome =
+                            source_message::command_failure(&problem, message.targets(self.app));
                         result.unfinished.push((index, outcome));
                     }
                 }

@@ -5,11 +5,13 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use phalanx_actors::evolution::needs_newer_build;
-use phalanx_outbox::{MessageOutcome, SourceMessage};
+use phalanx_actors::names::StreamName;
+use phalanx_outbox::{Lane, MessageOutcome, SourceMessage};
 use serde_json::Value;
 
 use super::cloud_event::{self, Event};
 use super::mapping::{Mapped, Mapper};
+use super::run;
 use crate::api::app::App;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -24,6 +26,14 @@ pub(super) struct MappedMessage {
     pub(super) commands: Mapped,
 }
 
+impl MappedMessage {
+    /// The aggregates that its commands and transactions concern.
+    pub(super) fn targets(&self, app: &App) -> Vec<StreamName> {
+        let commands = self.commands.iter();
+        commands.flat_map(|(_, it)| run::targets(app, it)).collect()
+    }
+}
+
 pub(super) async fn map(
     app: &App,
     mapper: &Mapper<'_>,
@@ -36,7 +46,7 @@ pub(super) async fn map(
         return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
     }
     let headers = http_headers(&message.headers, inbox.is_plain || inbox.has_decode);
-    let (events, mut commands) = if inbox.has_decode {
+    let (events, commands) = if inbox.has_decode {
         mapper.decoded(&headers, message)?
     } else if message.body.is_none() && (inbox.is_plain || !is_binary_event(&headers)) {
         // A tombstone.
@@ -49,7 +59,6 @@ pub(super) async fn map(
         let commands = mapper.cloud_events(&events).await?;
         (events, commands)
     };
-    app.inboxes.add_retryable(inbox.name, &mut commands);
     Ok(MappedMessage {
         headers,
         events,
@@ -91,16 +100,16 @@ fn http_headers(headers: &[(String, Option<Bytes>)], is_plain: bool) -> HeaderMa
 }
 
 /// The outcome of a message for which [`map`] has failed.
-pub(super) fn mapping_failure(problem: &Problem) -> MessageOutcome {
+pub(super) fn mapping_failure(problem: &Problem, key: Lane) -> MessageOutcome {
     match problem.is_retryable() {
         true => MessageOutcome::Unavailable(problem.detail().to_owned()),
-        false => invalid(problem, "the message cannot be read or mapped"),
+        false => invalid(problem, "the message cannot be read or mapped", vec![key]),
     }
 }
 
-/// The outcome of a message with a failed command. An error counts as the cluster's fault unless it is known to come
-/// from the message or from the application's code.
-pub(super) fn command_failure(problem: &Problem) -> MessageOutcome {
+/// The outcome of a message for `targets` with a failed command. An error counts as the cluster's fault unless it is
+/// known to come from the message or from the application's code.
+pub(super) fn command_failure(problem: &Problem, targets: Vec<StreamName>) -> MessageOutcome {
     let detail = problem.detail().to_owned();
     let is_invalid = match problem.code() {
         Code::RetryableRejection => {
@@ -109,9 +118,14 @@ pub(super) fn command_failure(problem: &Problem) -> MessageOutcome {
                 "retryable-rejection: rejected with `{}`",
                 code.unwrap_or_default()
             );
-            return MessageOutcome::Retryable { reason, detail };
+            return MessageOutcome::Retryable {
+                reason,
+                detail,
+                targets,
+            };
         }
         Code::MalformedBody
+        | Code::EventConflict
         | Code::InvalidId
         | Code::CrossPartition
         | Code::CommandRejected
@@ -123,17 +137,22 @@ pub(super) fn command_failure(problem: &Problem) -> MessageOutcome {
         _ => false,
     };
     match is_invalid {
-        true => invalid(problem, "a command of the message has failed"),
+        true => invalid(
+            problem,
+            "a command of the message has failed",
+            Lane::of_aggregates(&targets),
+        ),
         false => MessageOutcome::Unavailable(detail),
     }
 }
 
 /// Builds an `Invalid` outcome. Its `reason` may be stored, so it leaves out the problem's detail, which may
 /// quote personal data that a purge could not find there.
-fn invalid(problem: &Problem, summary: &str) -> MessageOutcome {
+fn invalid(problem: &Problem, summary: &str, lanes: Vec<Lane>) -> MessageOutcome {
     MessageOutcome::Invalid {
         reason: format!("{}: {summary}", problem.code().describe().name),
         detail: problem.detail().to_owned(),
+        lanes,
     }
 }
 
@@ -162,13 +181,19 @@ mod tests {
     fn outages_park_nothing_and_reasons_quote_nothing() {
         for code in Code::ALL {
             let problem = Problem::new(*code, "Lovelace");
-            for outcome in [mapping_failure(&problem), command_failure(&problem)] {
+            for outcome in [
+                mapping_failure(&problem, Lane::of_key(None)),
+                command_failure(&problem, Vec::new()),
+            ] {
                 if let MessageOutcome::Invalid { reason, .. } = outcome {
                     assert!(!problem.is_retryable() && !reason.contains("Lovelace"));
                 }
             }
         }
-        let damaged = command_failure(&Problem::new(Code::Internal, "the log is damaged"));
+        let damaged = command_failure(
+            &Problem::new(Code::Internal, "the log is damaged"),
+            Vec::new(),
+        );
         assert!(matches!(damaged, MessageOutcome::Unavailable(_)));
     }
 }

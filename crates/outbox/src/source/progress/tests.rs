@@ -56,6 +56,7 @@ fn the_offset_waits_for_a_rejected_message_until_it_is_parked() {
     let rejected = || MessageOutcome::Retryable {
         reason: "not-open".to_owned(),
         detail: "Ada".to_owned(),
+        targets: Vec::new(),
     };
     let batch = next_batch(&mut progress);
     assert_eq!(
@@ -149,7 +150,7 @@ fn the_identity_that_follows_an_unknown_one_is_adopted() {
 #[test]
 fn a_skipped_message_is_left_out_when_its_offset_is_read_again() {
     let mut progress = started(SourceStart::Earliest);
-    assert!(progress.stored.park(0, 1, "r", NOW));
+    assert!(progress.stored.park(0, 1, Parking::default(), NOW));
     progress.stored.skip(0, 1);
     let offsets: Vec<u64> = next_batch(&mut progress)
         .iter()
@@ -192,6 +193,7 @@ fn waiting_messages_that_the_broker_deletes_are_parked() {
     let rejected = MessageOutcome::Retryable {
         reason: "not-open".to_owned(),
         detail: String::new(),
+        targets: Vec::new(),
     };
     let batch = next_batch(&mut progress);
     progress.record(&batch[0], rejected, NOW).unwrap_err();
@@ -216,7 +218,7 @@ fn waiting_messages_that_the_broker_deletes_are_parked() {
     fetched.messages.clear();
     fetched.next = 4;
     for offset in 0..MAX_PARKED as u64 {
-        assert!(progress.stored.park(1, offset, "r", NOW));
+        assert!(progress.stored.park(1, offset, Parking::default(), NOW));
     }
     let full = progress.park_deleted(0, &fetched, NOW);
     assert_eq!(full.unwrap_err().0, SourceState::Stopped);

@@ -5,6 +5,7 @@ import { isDeepStrictEqual } from "node:util";
 import { consume, receive } from "../../../runtime/inboxes.js";
 import { ContractError, isPlain } from "../../../runtime/json.js";
 import { transactionIn } from "../../../runtime/sends.js";
+import { VALUE_TAKEN } from "../../../runtime/unique.js";
 import { rejected } from "../answer.js";
 import { violation } from "../module.js";
 import { lowerCase } from "./endpoints.js";
@@ -19,11 +20,14 @@ import { CROSS_PARTITION } from "./transactions.js";
 /** The headers that a node hides from an inbox's `map` function, as in `crates/http/src/api/inbox/mapping.rs`. */
 const CREDENTIALS = /authorization|cookie|signature|hmac|token|secret|password|jwt|api-?key/;
 const RETRYABLE = "retryable-rejection";
+const CONFLICT = "event-conflict";
+/** The reply for a command whose event was handled under another mapping. */
+const REMAPPED = Object.freeze({ events: [] });
 
 export class Inboxes {
   /**
    * The stored outcome of each idempotency key.
-   * @type {Map<string, {request: unknown[], reply: Reply}>}
+   * @type {Map<string, {command: unknown[], data: unknown, reply: Reply}>}
    */
   #outcomes = new Map();
   /**
@@ -62,14 +66,15 @@ export class Inboxes {
     const mapped = module.run((runner) => receive(runner, name, text, Object.fromEntries(visible)));
     if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
     this.#modules.checkMade(module, mapped.commands);
-    for (const sent of mapped.commands) this.#check(name, sent);
+    for (const sent of mapped.commands) this.#check(name, sent, module.isCurrent);
     if (mapped.id !== null && mapped.commands.length > 0 && cause.principal === `inbox:${name}`) {
       const signed = JSON.stringify([name, text, mapped.commands.map((it) => [it.type, it.command.name])]);
       const first = this.#signed.get(signed) ?? mapped.id;
-      if (first !== mapped.id) return rejected("conflict", `the same signed body was already received with the id ${first}; see "Equal bodies" in the guide to webhooks`);
+      if (first !== mapped.id) return rejected(CONFLICT, `the same signed body was already received with the id ${first}; see "Equal bodies" in the guide to webhooks`);
       this.#signed.set(signed, first);
     }
-    return this.#apply(name, mapped, event, cause);
+    const { traceparent: _parent, tracestate: _state, ...lasting } = event ?? {};
+    return this.#apply(name, { ...mapped, data: event ? lasting : JSON.parse(text) }, event, cause);
   }
 
   /**
@@ -89,13 +94,13 @@ export class Inboxes {
     if ("ignored" in mapped) return { events: [] };
     if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
     this.#modules.checkMade(module, mapped.commands);
-    for (const sent of mapped.commands) this.#check(name, sent);
-    return this.#apply(name, { id: mapped.id ?? defaultId, commands: mapped.commands }, mapped.attributes, cause);
+    for (const sent of mapped.commands) this.#check(name, sent, module.isCurrent);
+    return this.#apply(name, { id: mapped.id ?? defaultId, commands: mapped.commands, data: [record.key, record.value, record.headers] }, mapped.attributes, cause);
   }
 
   /**
    * @param {string} name
-   * @param {{id: string | null, commands: InboxSend[]}} mapped
+   * @param {{id: string | null, commands: InboxSend[], data: unknown}} mapped `data` is what has arrived.
    * @param {Record<string, any> | undefined} event The attributes, if the commands come from a CloudEvent.
    * @param {Cause} cause
    * @returns {Reply}
@@ -110,9 +115,9 @@ export class Inboxes {
       const target = nameOf(sent);
       const earlier = results.filter((it) => it.target === target);
       const stop = (isInOrder ? results : earlier).at(-1)?.reply;
-      if (stop?.invalid || [RETRYABLE, CROSS_PARTITION, "conflict"].includes(stop?.rejection?.code)) continue;
+      if (stop === REMAPPED || stop?.invalid || [RETRYABLE, CROSS_PARTITION, CONFLICT].includes(stop?.rejection?.code)) continue;
       const key = JSON.stringify([name, event?.source, event?.id ?? mapped.id, target, earlier.length]);
-      results.push({ target, reply: this.#once(key, sent, { ...cause, occurredAt }) });
+      results.push({ target, reply: this.#once(key, sent, mapped.data, { ...cause, occurredAt }) });
     }
     const replies = results.map(({ reply }) => reply);
     const refused = replies.find((it) => it.rejection?.code === RETRYABLE) ?? replies.find((it) => !it.events);
@@ -122,36 +127,64 @@ export class Inboxes {
   /**
    * @param {string} inbox
    * @param {InboxSend} sent
+   * @param {boolean} isCurrent Whether the inbox's module is new source.
    */
-  #check(inbox, { type, command }) {
-    if (transactionIn(command) !== undefined) return;
+  #check(inbox, { type, command, retryable }, isCurrent) {
+    const transaction = transactionIn(command);
+    if (isCurrent && retryable === null && (transaction !== undefined || this.#rejectionsOf(type).length > 0)) {
+      throw new ContractError(
+        `\`${transaction ?? command.name}\` can be rejected, so it needs \`retryable\`: list the rejections that only mean "too early", or give [] if all are final (in \`map\` of the inbox ${inbox})`,
+      );
+    }
+    if (transaction !== undefined) return;
     const module = this.#modules.owner("aggregates", type);
     const mismatch = module.mismatch(module.aggregate(type), "commands", command.name, JSON.parse(command.body));
     if (mismatch) throw new ContractError(`\`${command.name}\` for ${type} ${violation(mismatch)} (in \`map\` of the inbox ${inbox})`);
   }
 
   /**
+   * @param {string} type
+   * @returns {string[]}
+   */
+  #rejectionsOf(type) {
+    const { rejections, unique } = this.#modules.described("aggregates", type);
+    return [...rejections.map((/** @type {{name: string}} */ it) => it.name), ...(unique?.length ? [VALUE_TAKEN] : [])];
+  }
+
+  /**
+   * Whether an aggregate without events can have given the rejection, as in `crates/http/src/api/inbox/early.rs`.
+   * @param {InboxSend} sent
+   * @param {string} code
+   * @param {number} now
+   */
+  #isEarly(sent, code, now) {
+    const transaction = transactionIn(sent.command);
+    const targets = transaction === undefined ? [sent] : this.#transactions.participants(transaction, JSON.parse(sent.command.body), now).participants ?? [];
+    return code !== VALUE_TAKEN && targets.some((it) => this.#rejectionsOf(it.type).includes(code) && this.#journal.stream(it).sequence === 0);
+  }
+
+  /**
    * @param {string} key
    * @param {InboxSend} sent
+   * @param {unknown} data
    * @param {Cause} cause
    * @returns {Reply}
    */
-  #once(key, sent, cause) {
+  #once(key, sent, data, cause) {
     const [transaction, body] = [transactionIn(sent.command), JSON.parse(sent.command.body)];
     const isCommand = transaction === undefined;
-    // Leave out a transaction's body: when a key is repeated, a node compares the bodies only of commands.
-    const request = [sent.command.name, isCommand && body, cause.principal];
+    const command = [sent.command.name, body];
     const first = this.#outcomes.get(key);
     if (isCommand && this.#journal.isErased(sent)) return first?.reply.events ? { events: [] } : ERASED;
     if (first) {
-      if (!isDeepStrictEqual(first.request, request)) return rejected("conflict", "an event with this id was already received with different data or from a different principal");
-      return first.reply.events ? { events: [] } : first.reply;
+      if (isDeepStrictEqual(first.command, command)) return first.reply.events ? { events: [] } : first.reply;
+      return isDeepStrictEqual(first.data, data) ? REMAPPED : rejected(CONFLICT, "an event with this id was received before, with other data");
     }
     const reply = isCommand ? this.#journal.run([sent], cause, true) : this.#transactions.run(transaction, body, cause, true);
     const { code, detail } = reply.rejection ?? {};
     if (!isCommand && (reply.invalid || code === CROSS_PARTITION)) return reply;
-    if (sent.retryable.includes(code)) return rejected(RETRYABLE, detail, { rejection: code });
-    this.#outcomes.set(key, { request, reply });
+    if (code !== undefined && (sent.retryable?.includes(code) ?? this.#isEarly(sent, code, cause.now))) return rejected(RETRYABLE, detail, { rejection: code });
+    this.#outcomes.set(key, { command, data, reply });
     return reply;
   }
 }

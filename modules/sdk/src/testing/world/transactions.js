@@ -27,6 +27,15 @@ export class Transactions {
   /**
    * @param {string} name
    * @param {unknown} body
+   * @param {number} now
+   */
+  participants(name, body, now) {
+    return this.#modules.owner("transactions", name).run((runner) => participants(runner, name, asSent(body, name), now));
+  }
+
+  /**
+   * @param {string} name
+   * @param {unknown} body
    * @param {import("./agenda.js").Cause} cause
    * @param {boolean} trims Whether the body loses its undeclared fields.
    * @param {import("./journal.js").Target} [timerOwner]
@@ -36,7 +45,7 @@ export class Transactions {
     const module = this.#modules.owner("transactions", name);
     const invalid = module.bodyMismatch("transactions", name, asSent(body, name));
     if (invalid) return { invalid };
-    const named = module.run((runner) => participants(runner, name, asSent(body, name), cause.now));
+    const named = this.participants(name, body, cause.now);
     if (named.invalid) return { invalid: named.invalid };
     const streams = named.participants.map((it) => this.#journal.stream(it));
     if (streams.length === 0 || streams.length > MAX_ITEMS) return TOO_LARGE;

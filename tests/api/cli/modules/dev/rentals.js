@@ -55,7 +55,7 @@ export default {
       decide: (_states, { ids }) => ids.map((id) => ({ send: "bike", id, command: "Reserve" })),
     },
   },
-  inboxes: { dock: { id: ({ id }) => id, map: ({ bike }) => (bike ? [{ send: "bike", id: bike, command: "Reserve" }] : []) } },
+  inboxes: { dock: { id: ({ id }) => id, map: ({ bike }) => (bike ? [{ send: "bike", id: bike, command: "Reserve", retryable: [] }] : []) } },
   publications: {
     paints: { events: { painted: anything }, on: { bike: { Painted: ({ colour }) => (colour === "mauve" ? crash("no mauve") : { type: "painted", data: {} }) } } },
   },

@@ -42,7 +42,10 @@ pub(super) async fn check_backlog(app: &App, within: Duration) -> Vec<Finding> {
             findings.push(finding::SOURCE_BEHIND.found(detail));
         }
         if source.parked > 0 {
-            let detail = format!("parked messages of {what}: {}", source.parked);
+            let mut detail = format!("parked messages of {what}: {}", source.parked);
+            if source.blocked > 0 {
+                detail = format!("{detail}, and {} more wait for them", source.blocked);
+            }
             findings.push(finding::SOURCE_PARKED.found(detail));
         }
         findings

@@ -1,0 +1,206 @@
+//! Tries parked and blocked messages again: for an operator, once their turn has come, or after a new event.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::{Answer, Failure};
+use tokio::time::sleep;
+
+use super::{REFRESH_INTERVAL, Worker};
+use crate::context::CALL_TIMEOUT;
+use crate::source::calls::{SourceError, SourceRefusal, not_ready};
+use crate::source::inbox::{MessageOutcome, SourceMessage};
+use crate::source::reader::ReadError;
+use crate::source_state::Parking;
+
+/// The pause after reading an aggregate for a parked message, which bounds the load that those cause.
+const WATCH_PAUSE: Duration = Duration::from_millis(10);
+
+/// What the broker has of some offsets.
+struct Found {
+    messages: Vec<SourceMessage>,
+    deleted: BTreeSet<u64>,
+}
+
+impl Worker {
+    fn find_parked(&self, id: &str) -> Result<(u32, u64), SourceRefusal> {
+        let progress = self.progress.lock();
+        let found = progress.stored.parked().find(|it| it.id == id);
+        found
+            .map(|it| (it.partition, it.offset))
+            .ok_or(SourceRefusal::UnknownMessage)
+    }
+
+    pub(super) async fn skip(&self, id: &str) -> Result<(), SourceRefusal> {
+        let _retrying = self.retrying.lock().await;
+        let (partition, offset) = self.find_parked(id)?;
+        self.progress.lock().stored.skip(partition, offset);
+        Ok(())
+    }
+
+    pub(super) async fn retry(&self, id: &str) -> Result<(), SourceError> {
+        let (partition, offset) = self.find_parked(id)?;
+        // Refuse until `rewind_after_recovery` has run. It detects losses by looking at the highest position that
+        // the source depends on in each shard. A retry would add a higher, intact position, and so hide a loss.
+        self.require_rewound()?;
+        self.describe().await?;
+        let _retrying = self.retrying.lock().await;
+        // The messages that an earlier retry has unblocked may come before this one.
+        Box::pin(self.retry_due(partition)).await?;
+        if self.find_parked(id).is_err() {
+            return Ok(());
+        }
+        let replaced = self.progress.lock().replaced();
+        if let Some(reason) = replaced {
+            return Err(SourceRefusal::StaysParked(reason).into());
+        }
+        let stays = |reason: String| SourceError::from(SourceRefusal::StaysParked(reason));
+        let batch = match self
+            .fetch_parked(partition, &BTreeSet::from([offset]))
+            .await
+        {
+            Ok(found) => found.messages,
+            Err(error @ ReadError::Diverged { .. }) => return Err(stays(error.to_string())),
+            Err(error) => return Err(not_ready(error).into()),
+        };
+        let Some(message) = batch.first() else {
+            return Err(stays(
+                "the broker no longer has the message, so it can only be skipped".to_owned(),
+            ));
+        };
+        let (mut outcomes, positions) = self.apply(&batch).await;
+        let outcome = outcomes.pop().unwrap_or(MessageOutcome::Postponed);
+        let result = match &outcome {
+            MessageOutcome::Ignored | MessageOutcome::Handled => Ok(()),
+            MessageOutcome::Invalid { reason, detail, .. }
+            | MessageOutcome::Retryable { reason, detail, .. } => {
+                Err(stays(format!("{reason} ({detail})")))
+            }
+            MessageOutcome::Blocked { behind, .. } => {
+                return Err(stays(format!(
+                    "it must follow message {partition}-{behind}; retry or skip the earlier messages first"
+                )));
+            }
+            MessageOutcome::Postponed => {
+                Err(not_ready("the inbox postponed the message's commands; try again").into())
+            }
+            MessageOutcome::Unavailable(reason) => Err(not_ready(reason).into()),
+        };
+        self.progress
+            .lock()
+            .record_retry(message, outcome, &positions);
+        result
+    }
+
+    /// Tries the partition's messages that are due, until none is. The caller holds `retrying`.
+    pub(super) async fn retry_due(&self, partition: u32) -> Result<(), Failure> {
+        loop {
+            let due = self.progress.lock().due(partition);
+            if due.is_empty() || self.progress.lock().replaced().is_some() {
+                return Ok(());
+            }
+            let Found { messages, deleted } = match self.fetch_parked(partition, &due).await {
+                Ok(found) => found,
+                Err(error @ ReadError::Diverged { .. }) => {
+                    self.progress.lock().record_read_error(partition, error);
+                    continue;
+                }
+                Err(error) => return Err(not_ready(error)),
+            };
+            for offset in deleted {
+                self.progress
+                    .lock()
+                    .park_again(partition, offset, Parking::deleted());
+            }
+            if messages.is_empty() {
+                continue;
+            }
+            let (outcomes, positions) = self.apply(&messages).await;
+            let mut failure = None;
+            for (message, outcome) in messages.iter().zip(outcomes) {
+                if let MessageOutcome::Unavailable(reason) = &outcome {
+                    let offset = message.offset;
+                    failure
+                        .get_or_insert_with(|| format!("message {partition}-{offset}: {reason}"));
+                }
+                self.progress
+                    .lock()
+                    .record_retry(message, outcome, &positions);
+            }
+            if let Some(reason) = failure {
+                return Err(not_ready(reason));
+            }
+        }
+    }
+
+    /// Reads the first of the `offsets` again, and as many more as one fetch covers.
+    async fn fetch_parked(
+        &self,
+        partition: u32,
+        offsets: &BTreeSet<u64>,
+    ) -> Result<Found, ReadError> {
+        let first = offsets.first().copied().unwrap_or_default();
+        let (fetched, next) = match self.fetch(partition, first).await {
+            Ok(fetched) if fetched.next > first => (fetched.messages, fetched.next),
+            Ok(_) => {
+                return Err(ReadError::Unavailable(
+                    "the broker did not return the message in time".to_owned(),
+                ));
+            }
+            Err(ReadError::Dropped { .. } | ReadError::BeyondEnd { .. }) => (Vec::new(), first + 1),
+            Err(error) => return Err(error),
+        };
+        let topic = self.source.settings.topic_or_stream();
+        let mut deleted: BTreeSet<u64> = offsets.range(..next).copied().collect();
+        let wanted = fetched.iter().filter(|it| deleted.remove(&it.offset));
+        let messages = wanted
+            .map(|it| SourceMessage::new(topic, partition, it, false))
+            .collect();
+        Ok(Found { messages, deleted })
+    }
+
+    /// Wakes each message that was parked for a retryable rejection when one of its aggregates has a new event. It also
+    /// wakes a message when it first sees it, since an event may have come before that.
+    pub(super) async fn watch_aggregates(&self) {
+        let mut seen: BTreeMap<(u32, u64), Vec<u64>> = BTreeMap::new();
+        loop {
+            sleep(REFRESH_INTERVAL).await;
+            let early = self.progress.lock().early();
+            seen.retain(|key, _| early.contains_key(key));
+            let mut current: BTreeMap<&StreamName, Option<u64>> = BTreeMap::new();
+            for target in early.values().flatten() {
+                if !current.contains_key(target) {
+                    current.insert(target, self.sequence_of(target).await);
+                    sleep(WATCH_PAUSE).await;
+                }
+            }
+            // A message that is being tried may have been decided before the event, and forgets its wake-up afterwards.
+            let _retrying = self.retrying.lock().await;
+            let mut progress = self.progress.lock();
+            for (&(partition, offset), targets) in &early {
+                let sequences: Option<Vec<u64>> = targets.iter().map(|it| current[it]).collect();
+                if let Some(sequences) = sequences
+                    && seen.insert((partition, offset), sequences.clone()) != Some(sequences)
+                {
+                    progress
+                        .partitions
+                        .entry(partition)
+                        .or_default()
+                        .woken
+                        .insert(offset);
+                }
+            }
+        }
+    }
+
+    /// The aggregate's sequence number, or the highest number if it is erased. `None` if it cannot be read now.
+    async fn sequence_of(&self, target: &StreamName) -> Option<u64> {
+        let (read, _) = Box::pin(self.deps.context.router.read_fresh(target, CALL_TIMEOUT)).await;
+        match read.and_then(Answer::into_result) {
+            Ok(Answer::State(view)) => Some(view.sequence_number),
+            Ok(_) => Some(0),
+            Err(failure) => failure.is_erased().then_some(u64::MAX),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The order of an aggregate's messages around parked ones, and messages that conflict with earlier ones.
+
+use harness::cases::assert_problem;
+use harness::client;
+use harness::http::Request;
+use serde_json::{Value, json};
+
+use super::bus::Bus;
+use super::{MODULE, Sources as _, message, plain, post, reading};
+
+/// Its mapping fails until the fix.
+fn as_text(account: &str, amount: i64) -> Value {
+    message(
+        account,
+        json!({"account": account, "cents": amount.to_string()}),
+    )
+}
+
+#[test]
+fn messages_with_the_key_of_an_unmapped_one_wait_for_it_across_a_crash() {
+    let Some(mut bus) = Bus::nats("messages behind a parked one") else {
+        return;
+    };
+    let site = reading(&bus.source("plain"));
+    bus.send([
+        as_text("a", 13),
+        plain("a", 20),
+        as_text("a", 21),
+        plain("a-1", 1),
+    ]);
+    site.wait_deposits("a-1", [1]);
+    site.wait_deposits("a", []);
+    site.store_progress();
+
+    // The last of these has another key, but must follow the blocked messages of its account.
+    let site = site.serving();
+    let other_key = message("other", json!({"account": "a", "cents": 23}));
+    bus.send([plain("a", 22), other_key]);
+    site.wait_source(|it| it["blocked"] == 3);
+    site.wait_parked(&["0-1", "0-3"]);
+    site.wait_finding("source-parked");
+    site.deploy_fix();
+    site.cli(&["sources", "retry", "bank", "0-3"])
+        .fails(1, "must follow message 0-1");
+    site.cli(&["sources", "retry", "bank", "--all"]).ok();
+    site.wait_deposits("a", [13, 20, 21, 22, 23]);
+    site.wait_source(|it| it["parked"] == 0 && it["blocked"] == 0);
+}
+
+#[test]
+fn messages_for_the_aggregate_of_a_failed_command_follow_once_it_is_skipped() {
+    let Some(mut bus) = Bus::nats("messages behind a failed command") else {
+        return;
+    };
+    let site = reading(&bus.source("plain"));
+    let keyed = |key: &str, account: &str, cents: Value| {
+        message(key, json!({"account": account, "cents": cents}))
+    };
+    bus.send([
+        keyed("x", "a", json!(1.5)),
+        keyed("y", "a", json!(1)),
+        keyed("y", "a", json!(2)),
+        keyed("y", "a", json!(3)),
+        keyed("x", "a-1", json!(1)),
+    ]);
+    site.wait_deposits("a-1", [1]);
+    site.wait_deposits("a", []);
+    site.wait_source(|it| it["blocked"] == 3);
+
+    // A blocked message that the broker deletes is parked, and no longer holds others back.
+    bus.request("remove", json!({"offset": 3}));
+    site.cli(&["sources", "skip", "bank", "--all"]).ok();
+    site.wait_deposits("a", [1, 3]);
+    let reason = site.wait_parked(&["0-3"])[0]["reason"].to_string();
+    assert!(reason.contains("not-found"), "{reason}");
+}
+
+#[test]
+fn an_early_message_holds_nothing_back_and_is_retried_after_a_new_event() {
+    let Some(mut bus) = Bus::nats("a parked message that came early") else {
+        return;
+    };
+    let site = reading(&(bus.source("plain") + "retry_for_s = 1\n"));
+    bus.send([plain("late", 1), plain("later", 1), plain("late", 2)]);
+    site.wait_parked(&["0-1", "0-2", "0-3"]);
+    site.ok(&client::open("later"));
+    site.wait_deposits("later", [1]);
+    site.store_progress();
+
+    let site = site.serving();
+    site.ok(&client::open("late"));
+    site.wait_source(|it| it["parked"] == 0);
+    let mut deposits = harness::inbox::amounts(&mut site.any_node(), "late");
+    deposits.sort_unstable();
+    assert_eq!(deposits, [1, 2]);
+}
+
+#[test]
+fn a_reused_id_is_parked_but_no_message_that_is_read_again_under_another_mapping() {
+    let Some(mut bus) = Bus::nats("a reused id in a source") else {
+        return;
+    };
+    let site = reading(&bus.source("plain"));
+    let paid = |id: u8, cents: i64| message("a", json!({"id": id, "account": "a", "cents": cents}));
+    bus.send([paid(1, 5), paid(1, 5), paid(1, 6), paid(2, 7)]);
+    let reason = site.wait_parked(&["0-3"])[0]["reason"].to_string();
+    assert!(reason.contains("event-conflict"), "{reason}");
+    assert_problem(
+        &site.send(&post("parked/0-3/retry")),
+        409,
+        "source-conflict",
+    );
+    site.act("parked/0-3/skip");
+    site.wait_deposits("a", [5, 7]);
+
+    site.deploy(&MODULE.replace("body.reference", "\"changed\""));
+    site.act("pause");
+    site.ok(&Request::post(
+        "/v1/sources/bank/seek",
+        r#"{"to": "start"}"#,
+    ));
+    bus.send([paid(1, 5), paid(3, 8)]);
+    site.act("resume");
+    site.wait_deposits("a", [5, 7, 8]);
+    assert_eq!(site.wait_caught_up()["parked"], 0);
+}
