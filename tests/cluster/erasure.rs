@@ -5,6 +5,7 @@
 mod claims;
 mod failures;
 mod progress;
+mod returning;
 
 use std::path::Path;
 use std::time::Duration;

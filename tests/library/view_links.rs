@@ -39,20 +39,22 @@ impl<const IS_WALLET: bool> Projection for Opened<IS_WALLET> {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<Account>(|event, meta, rows| {
-            let AccountEvent::AccountOpened { owner, .. } = event else {
-                return Ok(());
-            };
-            let id = if IS_WALLET {
-                meta.aggregate_id
-            } else {
-                owner.as_str()
-            };
-            rows.put(
-                Self::NAME,
-                Row::default().with("id", id).with("owner", owner),
-            )
-        })
+        Subscriptions::default()
+            .keeps_erased::<Account>()
+            .on::<Account>(|event, meta, rows| {
+                let AccountEvent::AccountOpened { owner, .. } = event else {
+                    return Ok(());
+                };
+                let id = if IS_WALLET {
+                    meta.aggregate_id
+                } else {
+                    owner.as_str()
+                };
+                rows.put(
+                    Self::NAME,
+                    Row::default().with("id", id).with("owner", owner),
+                )
+            })
     }
 }
 

@@ -31,6 +31,7 @@ impl Projection for Named {
                 AccountEvent::AccountOpened { owner, .. } => rows.put("owners", row(meta, owner)),
                 _ => Ok(()),
             })
+            .keeps_erased::<Account>()
             .on::<Order>(|event, meta, rows| {
                 let OrderEvent::OrderCreated { customer } = event else {
                     return Ok(());

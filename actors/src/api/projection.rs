@@ -68,7 +68,9 @@ pub use self::table::Table;
 #[doc(hidden)]
 pub use self::table::{Column, ColumnType};
 #[doc(hidden)]
-pub use self::workspace::{Change, Halt, Loaded, Preview, Slice, Stored, StoredForm, Workspace};
+pub use self::workspace::{
+    Change, Halt, Loaded, Preview, RowDigests, Slice, Stored, StoredForm, Workspace,
+};
 
 /// A read model's definition: one view, the tables behind it, and how events change them.
 ///

@@ -397,7 +397,6 @@ impl Modules {
         let of_endpoints = self.endpoint_warnings(&next).await;
         let mut warnings = [
             review.exposures,
-            self::views::visibility_warnings(before, &next),
             self.policy_warnings(deployment, before, &next)?,
             of_endpoints,
             std::mem::take(&mut unreadable.warnings),

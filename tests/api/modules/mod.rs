@@ -57,6 +57,7 @@ mod transactions;
 mod unique_status;
 mod views;
 mod warnings;
+mod withheld;
 
 use std::fs;
 use std::path::PathBuf;

@@ -124,7 +124,9 @@ impl Projection for Carts {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<Cart>(project)
+        Subscriptions::default()
+            .on::<Cart>(project)
+            .keeps_erased::<Cart>()
     }
 }
 

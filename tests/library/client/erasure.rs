@@ -48,7 +48,7 @@ async fn an_erased_aggregate_is_absent_takes_no_command_and_is_purged() {
     assert!(!client.is_purged::<Cart>("empty").await.unwrap());
     node.purge();
     assert!(client.is_purged::<Cart>("empty").await.unwrap());
-    // The view has no `on_erased`, so it is the purge that removes the row.
+    // The view has `keeps_erased`, so it is the purge that removes the row.
     let rows = client
         .view::<Carts>()
         .after(&erased)

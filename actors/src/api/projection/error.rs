@@ -43,6 +43,17 @@ pub enum ProjectionError {
         /// The aggregate type.
         aggregate_type: &'static str,
     },
+    /// It has shared rows, and does not say what an erasure does to them.
+    #[error(
+        "the projection `{projection}` would keep the rows of an erased `{aggregate_type}` until the next purge; \
+         add `per_aggregate()`, `on_erased` or `keeps_erased` to its subscriptions"
+    )]
+    IgnoresErasures {
+        /// The projection.
+        projection: &'static str,
+        /// The erasable aggregate type.
+        aggregate_type: &'static str,
+    },
     /// It subscribes to an unknown aggregate type or event.
     #[error(
         "the projection `{projection}` subscribes to `{event}` of `{aggregate_type}`, which is \

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use tokio::sync::watch;
 
 use super::rows::Rows;
+use super::scope::DeleteOwned;
 use super::state_rows::StateEvent;
 use super::workspace::{Slice, Workspace};
 use super::{EventMeta, Handled, HandlerError, ProjectionDefinition};
@@ -141,15 +142,17 @@ impl DecodedEvent {
         }
     }
 
-    /// Creates an event that is not stored in the log.
-    pub(super) fn synthetic(stream: StreamName, position: Position, body: Box<dyn Body>) -> Self {
+    /// Creates an event that deletes an erased aggregate's rows from a scoped view, which has not reached the erasure
+    /// in the log yet. It runs none of the view's code.
+    #[must_use]
+    pub fn erasure(stream: StreamName, position: Position) -> Self {
         Self {
             stream,
             sequence_number: 0,
             position,
             time_us: 0,
             origin: Origin::default(),
-            body: Ok(body),
+            body: Ok(Box::new(DeleteOwned)),
         }
     }
 

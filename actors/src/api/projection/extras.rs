@@ -158,6 +158,23 @@ impl Table {
         table
     }
 
+    /// Hides the columns that `other` does not show, and removes the links and searches over them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn narrowed_to(&self, other: &Self) -> Self {
+        let is_shown = |name: &str| other.shown().any(|column| column.name == name);
+        let mut table = self.clone();
+        for column in &mut table.columns {
+            column.hidden |= !is_shown(&column.name);
+        }
+        table.indexes.retain(|entry| match entry.as_slice() {
+            [marker, column] if marker == SEARCH => is_shown(column),
+            [marker, _, column, _] if marker == LINK => is_shown(column),
+            _ => true,
+        });
+        table
+    }
+
     pub(super) fn floats(&self) -> impl Iterator<Item = &str> {
         self.declared(FLOAT)
     }

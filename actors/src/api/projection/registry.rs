@@ -12,7 +12,7 @@ use super::scope::{DeleteOwned, Scope};
 use super::state_rows::{self, missing_field};
 use super::subscriptions::{Erased, ErasedFn, NoEvents, StateSource};
 use super::table::{Table, is_name};
-use crate::api::names::{Position, ShardId, StreamName};
+use crate::api::names::ShardId;
 use crate::format::erasure;
 use crate::format::record::Record;
 use crate::replay::rules::Rules;
@@ -197,14 +197,6 @@ impl ProjectionDefinition {
             && handler.is_some_and(|it| !it.keeps_erased() && it.erasure(aggregate_type).is_none())
     }
 
-    /// Creates a synthetic event that deletes an erased aggregate's rows. It is for scoped views that have not reached
-    /// the real erasure in the log yet.
-    #[must_use]
-    pub fn erasure_of(&self, stream: StreamName, position: Position) -> Option<DecodedEvent> {
-        let is_concerned = self.is_scoped() && self.handlers.contains_key(stream.aggregate_type());
-        is_concerned.then(|| DecodedEvent::synthetic(stream, position, Box::new(DeleteOwned)))
-    }
-
     /// Builds and validates the definition of `P`.
     ///
     /// # Errors
@@ -233,7 +225,7 @@ impl ProjectionDefinition {
         let problem = if definition.handlers.len() != 1 {
             "a per-aggregate view must subscribe to exactly one aggregate type".to_owned()
         } else if !definition.on_erased.is_empty() {
-            "the rows of a per-aggregate view are deleted with their aggregate, so remove `on_erased`".to_owned()
+            "the rows of a per-aggregate view are deleted with their aggregate, so remove `on_erased` or `keeps_erased`".to_owned()
         } else if subscriptions.in_time_order {
             "a per-aggregate view does not depend on the order of different aggregates' events, so remove \
              `in_time_order`".to_owned()
@@ -438,11 +430,11 @@ impl ProjectionRegistry {
         self.projections.is_empty()
     }
 
-    /// Checks that every subscribed event and every linked view exists.
+    /// Checks that every subscribed event and every linked view exists, and that every view says what an erasure does.
     ///
     /// # Errors
-    /// A projection subscribes to an unregistered aggregate type or an unknown event, or a link
-    /// leads to no view with a key of its column's type.
+    /// A projection subscribes to an unregistered aggregate type or an unknown event, or ignores the erasures of a
+    /// type, or a link leads to no view with a key of its column's type.
     pub fn check(&self, types: &TypeRegistry) -> Result<(), ProjectionError> {
         for definition in self.iter() {
             self.check_links(definition)?;
@@ -457,6 +449,14 @@ impl ProjectionRegistry {
                     if !known.events.iter().any(|known| known.name == *event) {
                         return Err(unknown(event));
                     }
+                }
+                if definition.ignores_erasures_of(aggregate_type)
+                    && types.is_erasable(aggregate_type)
+                {
+                    return Err(ProjectionError::IgnoresErasures {
+                        projection: definition.name,
+                        aggregate_type,
+                    });
                 }
             }
         }

@@ -108,7 +108,7 @@ impl Subscriptions {
     }
 
     /// Calls `handler` when an aggregate of this type is erased, so that it can delete the aggregate's rows at once.
-    /// Without a handler, the rows stay until the purge rebuilds the view.
+    /// A projection with shared rows needs this or [`keeps_erased`](Self::keeps_erased) for each erasable type.
     ///
     /// The projection may have seen all, some or none of the aggregate's events, because erased events are hidden even
     /// from a rebuild. So the handler must not expect a row to exist. Its `EventMeta` describes the erasure, and has no
@@ -117,6 +117,12 @@ impl Subscriptions {
     pub fn on_erased<A: Aggregate>(mut self, handler: ErasedFn) -> Self {
         self.on_erased.push((A::TYPE, handler));
         self
+    }
+
+    /// Lets the rows keep the data of an erased aggregate of this type, until the purge rebuilds the view.
+    #[must_use]
+    pub fn keeps_erased<A: Aggregate>(self) -> Self {
+        self.on_erased::<A>(|_, _| Ok(()))
     }
 
     /// Makes a projection of one aggregate type handle events in time order, as projections of several types do. It

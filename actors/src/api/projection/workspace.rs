@@ -8,7 +8,7 @@ mod run;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-pub use self::preview::Preview;
+pub use self::preview::{Preview, RowDigests};
 pub use self::run::{Halt, Slice};
 use super::columns::Columns;
 use super::matches::{Matches, Scan, scanned_value};

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
+use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{ColumnKind, ProjectionDefinition};
 use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -125,6 +126,8 @@ pub struct App {
     served: RwLock<Option<Arc<Served>>>,
     documents: Mutex<Option<(u64, Documents)>>,
     pub(crate) feed: Option<Arc<dyn Feed>>,
+    /// The shards in which this node has applied the erasures from before its start.
+    pub(crate) caught_up_shards: Mutex<BTreeSet<ShardId>>,
     /// Notifies watchers when their aggregates change.
     pub(crate) hub: Option<Hub>,
     pub(crate) live: Topics,
@@ -191,6 +194,7 @@ impl App {
             served: RwLock::default(),
             documents: Mutex::default(),
             feed: app.feed,
+            caught_up_shards: Mutex::default(),
             hub,
             roles: app.roles,
             auditor: Auditor::default(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use bytes::{BufMut as _, BytesMut};
+use futures_util::future::try_join_all;
 use http::header::LINK;
 use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::format::erasure;
@@ -246,6 +247,32 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
         reply.headers_mut().insert(LINK, link);
     }
     Ok(reply)
+}
+
+/// Waits until this node has applied the erasures that it missed in these shards while it was down. Only a shard's
+/// leader knows how far those go, and it is asked once.
+pub(super) async fn wait_for_missed_erasures(
+    app: &App,
+    shards: &[ShardId],
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let feed = app.feed.as_deref().ok_or_else(no_feed)?;
+    let catch_up = |shard: ShardId| async move {
+        let end = match app.router.has_peers() {
+            true => {
+                let within = deadline.saturating_duration_since(Instant::now());
+                Box::pin(app.router.head(shard, within)).await?
+            }
+            false => feed.logged_position(shard),
+        };
+        wait_for_erasures(app, shard, end, deadline).await?;
+        app.caught_up_shards.lock().insert(shard);
+        Ok::<(), Problem>(())
+    };
+    let mut behind = shards.to_vec();
+    behind.retain(|shard| !app.caught_up_shards.lock().contains(shard));
+    try_join_all(behind.into_iter().map(catch_up)).await?;
+    Ok(())
 }
 
 /// Waits until this node has applied all erasures up to position `until`. A lagging replica would otherwise export

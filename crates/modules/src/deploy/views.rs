@@ -1,5 +1,4 @@
-//! Checks that a view's links point to existing targets, and that the view handles the erasure of its aggregates. Warns
-//! of changes to which of its columns callers see.
+//! Checks that a view's links point to existing targets, and that the view handles the erasure of its aggregates.
 //!
 //! These checks run on deployment but not on load, so that a binary with different compiled-in views or aggregate types
 //! can still load the stored modules.
@@ -53,27 +52,4 @@ fn problem(manifest: &Manifest, view: &ViewManifest, revision: &Revision) -> Opt
         "the view `{name}` would keep the rows of an erased `{kind}` aggregate until the next purge; give the view \
          `scope: \"aggregate\"`, `onErased.{kind}` or `keepsErased: true`"
     ))
-}
-
-/// Warns of the columns that callers still see although this version hides or drops them.
-pub(super) fn visibility_warnings(active: &Installed, next: &Installed) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for old in active.manifests().flat_map(|(_, it)| &it.views) {
-        let name = &old.reader.name;
-        let mut views = next.manifests().flat_map(|(_, it)| &it.views);
-        let Some(new) = views.find(|it| it.reader.name == *name) else {
-            continue;
-        };
-        for column in &old.columns {
-            let is_shown = (new.columns.iter()).any(|it| it.name == column.name && !it.is_hidden);
-            let column_name = &column.name;
-            if !column.is_hidden && !is_shown && !old.is_on_demand {
-                warnings.push(format!(
-                    "callers of the view `{name}` still see its column `{column_name}` until the rebuild ends; \
-                     `phalanx projections list` shows when"
-                ));
-            }
-        }
-    }
-    warnings
 }

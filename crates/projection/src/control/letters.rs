@@ -77,7 +77,10 @@ impl Views {
     ) -> Result<Vec<DeadLetter>, OperationError> {
         let build = self.readable(name)?;
         let letters = self.0.letters(&build, after, limit).await;
-        let letters = letters.map_err(|error| self.operation_error(error))?;
+        let mut letters = letters.map_err(|error| self.operation_error(error))?;
+        if !self.is_current(name) {
+            Box::pin(self.0.withhold_erased_reasons(&mut letters)).await;
+        }
         Ok(letters.into_iter().map(DeadLetter::from).collect())
     }
 

@@ -262,10 +262,16 @@ impl Shared {
         }
     }
 
-    /// Starts the projectors of `build`. Does nothing if this node no longer has the view code for that build.
+    /// Starts the projectors of `build`. If this node no longer has the code of that build, they handle no events, and
+    /// run only to delete the scoped rows of erased aggregates.
     pub(crate) fn fill(&self, entry: &Entry, build: &Arc<Build>) {
+        let current = || build.has_scoped_rows().then(|| entry.definition());
+        let Some(definition) = build.definition.clone().or_else(current) else {
+            return;
+        };
         let fill = SupervisorMessage::Fill {
             build: Arc::clone(build),
+            definition,
             paused: entry.paused.subscribe(),
         };
         // Fails only during shutdown.

@@ -15,13 +15,15 @@
 //!
 //! Invariant: a purge is marked as done only after every view build that may hold its data is gone.
 
+mod halted;
+
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::format::erasure;
-use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::{ProjectionDefinition, Table};
 use phalanx_actors::replay::ports::FeedCursor;
 use phalanx_base::util::Backoff;
@@ -144,6 +146,7 @@ impl Purger {
 
     /// Advances the purge without waiting for rebuilds.
     pub(super) async fn step(&mut self, shared: &Arc<Shared>) {
+        Box::pin(shared.erase_from_halted_views()).await;
         if let Err(error) = self.scan(shared).await {
             phalanx_base::debug!(%error, "failed to search the feed for purge records");
         }
@@ -382,7 +385,7 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
         // Skip the purge records before the projector's offset. The projector has already deleted the rows of the
         // aggregates that they list.
         let mut cursor = FeedCursor::after(shard, progress.reached().max(horizon.get(shard)));
-        let (mut streams, mut has_read) = (Vec::new(), false);
+        let (mut streams, mut has_read) = (Vec::<StreamName>::new(), false);
         while cursor.position() < through.get(shard) && !(has_read && Instant::now() >= deadline) {
             let records = shared.feed.fetch_types(&mut cursor, &[], SCAN_BYTES).await;
             let records = records.map_err(StoreError::from)?;
@@ -397,6 +400,8 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
             );
             has_read = true;
         }
+        let types = || build.definition.iter().flat_map(|it| it.aggregate_types());
+        streams.retain(|stream| types().any(|it| it == stream.aggregate_type()));
         let reached = Position {
             shard,
             number: cursor.position().min(through.get(shard)),
@@ -404,6 +409,7 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
         let erase = |reply| ProjectorMessage::Erase {
             streams,
             through: reached,
+            is_complete: false,
             reply,
         };
         let erased = tokio::time::timeout(ERASE_TIMEOUT, shared.ask_projector(build, shard, erase));

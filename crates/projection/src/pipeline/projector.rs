@@ -73,10 +73,11 @@ pub(crate) enum ProjectorMessage {
         reply: Reply<Option<Retried>>,
     },
     /// Deletes the rows of the aggregates in `streams`. The sender must list every aggregate of the shard that was
-    /// purged up to `through` and may still have rows.
+    /// purged up to `through` and may still have rows. With `is_complete`, that holds for every erased aggregate.
     Erase {
         streams: Vec<StreamName>,
         through: Position,
+        is_complete: bool,
         reply: Reply<()>,
     },
     /// Updates the stored `BuildNotes`.
@@ -228,9 +229,10 @@ impl Actor for Projector {
             ProjectorMessage::Erase {
                 streams,
                 through,
+                is_complete,
                 reply,
             } => {
-                Box::pin(state.erase(streams, through)).await?;
+                Box::pin(state.erase(streams, through, is_complete)).await?;
                 let _gone = reply.send(Ok(()));
                 state.wake_for(Next::Continue, myself);
             }
@@ -443,15 +445,23 @@ impl ProjectorState {
         &mut self,
         streams: Vec<StreamName>,
         through: Position,
+        is_complete: bool,
     ) -> Result<(), ProjectorError> {
-        let definition = &self.set.definition;
         let erasures = streams
             .into_iter()
-            .filter_map(|it| definition.erasure_of(it, through));
+            .map(|it| DecodedEvent::erasure(it, through));
         self.set.handle_events(erasures.collect()).await?;
         let has_changes = self.set.changed() > 0;
         let update = &mut self.set.update;
-        update.notes.push(Note::Erased(through));
+        update.notes.push(match is_complete {
+            true => Note::Cleared(through),
+            false => Note::Erased(through),
+        });
+        // Without their code, the rows' aggregate type was taken from the current definition. It may have changed, so
+        // a rollback must not adopt these rows.
+        if has_changes && self.set.build.definition.is_none() {
+            update.notes.push(Note::NeedsRebuild);
+        }
         (update.events, update.is_out_of_turn, update.is_urgent) = (0, has_changes, true);
         self.set.commit().await?;
         self.inputs.read_again();

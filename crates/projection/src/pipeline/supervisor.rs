@@ -41,6 +41,7 @@ pub(crate) enum SupervisorMessage {
     /// Start the projectors of a view build.
     Fill {
         build: Arc<Build>,
+        definition: Arc<ProjectionDefinition>,
         paused: watch::Receiver<bool>,
     },
     /// Pass a message to the projector of a shard. It is dropped if none runs.
@@ -172,12 +173,11 @@ impl SupervisorState {
         message: SupervisorMessage,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            SupervisorMessage::Fill { build, paused } => {
-                // Without a definition, this node no longer has the view code for these tables, and cannot update
-                // them.
-                let Some(definition) = build.definition.clone() else {
-                    return Ok(());
-                };
+            SupervisorMessage::Fill {
+                build,
+                definition,
+                paused,
+            } => {
                 let job = Job {
                     build,
                     definition,

@@ -110,7 +110,7 @@ struct Followed {
 
 impl Followed {
     fn new(build: &Build, filter: Option<&RowFilter>) -> Self {
-        let visible = filter.map(|filter| match build.tables.first() {
+        let visible = filter.map(|filter| match build.view.as_deref() {
             Some(table) => filter.predicate(table),
             None => Predicate::default(),
         });

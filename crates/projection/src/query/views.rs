@@ -530,6 +530,9 @@ impl Views {
                 });
             }
         }
+        if entry.misses_erasures() {
+            Box::pin(self.0.await_erasures(entry)).await?;
+        }
         // A single position is assumed to be the client's own write. Several positions are a change stream's cursor, and
         // need no such check.
         let &[position] = fresh.after.as_slice() else {
@@ -568,7 +571,17 @@ impl Views {
     }
 }
 
-/// The build's first table, which holds the view's rows.
+/// The table of the view's rows, with the columns that queries may see.
 pub(crate) fn view_table(build: &Build) -> Result<&Table, ViewError> {
-    build.tables.first().ok_or(ViewError::Unknown)
+    let table = build.view.as_deref().ok_or(ViewError::Unknown)?;
+    // Lookups, cursors and change streams all reveal keys.
+    if table.find(&table.key).is_some_and(|key| key.hidden) {
+        let view = &build.name;
+        return Err(ViewError::Away {
+            reason: format!(
+                "the view `{view}` is being rebuilt, and no longer shows the key of its old rows"
+            ),
+        });
+    }
+    Ok(table)
 }

@@ -47,6 +47,8 @@ pub(crate) struct Build {
     pub(crate) version: u32,
     /// The table schemas at creation.
     pub(crate) tables: Vec<Table>,
+    /// The first table as queries see it: a column is visible only if the view's current definition shows it too.
+    pub(crate) view: Option<Box<Table>>,
     /// The definition that wrote the rows; `None` if its code is no longer available.
     pub(crate) definition: Option<Arc<ProjectionDefinition>>,
     /// Whether this build differs from the view's current definition in its version or columns.
@@ -101,6 +103,8 @@ pub(crate) struct ReadBounds {
     /// For each shard, the last purge that the build's rows reflect; see [`super::purges`]. It is loaded with the
     /// offsets, before the log is read.
     pub(crate) horizon: Mutex<Positions>,
+    /// How far this process has searched the log for erasures that the build has not reached.
+    pub(crate) searched: Box<tokio::sync::Mutex<Positions>>,
     /// See [`Build::read_while_paused`].
     while_paused: watch::Sender<Option<Positions>>,
 }
@@ -115,7 +119,7 @@ impl Build {
     /// Whether a change is visible to queries: it is in the first table, which holds the view's rows, and affects a
     /// visible column.
     pub(crate) fn shows(&self, change: &Change<'_>) -> bool {
-        let view = self.tables.first();
+        let view = self.view.as_ref();
         change.table == 0 && view.is_some_and(|table| table.shows(change.columns))
     }
 
@@ -128,6 +132,8 @@ impl Build {
         attempts: u64,
     ) -> Self {
         let staged = stored.tables.pop_if(|it| it.name == STAGED_TABLE);
+        let views = stored.tables.first().zip(definition.tables.first());
+        let view = views.map(|(own, current)| Box::new(own.narrowed_to(current)));
         let is_former = !stored.is_filled_by(definition);
         let definition = if !is_former {
             Some(Arc::clone(definition))
@@ -142,6 +148,7 @@ impl Build {
             name: stored.name,
             version: stored.version,
             tables: stored.tables,
+            view,
             definition,
             is_former,
             changes: Arc::new(Changes::new(offsets.clone(), attempts)),
@@ -261,6 +268,11 @@ impl Build {
         // Check the total too. A node that has lost the writer lock updates only the total, so `too_new.letters` may
         // be stale.
         self.too_new.letters.load(Ordering::Relaxed) > 0 && self.letters.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether each row belongs to one aggregate.
+    pub(crate) fn has_scoped_rows(&self) -> bool {
+        self.tables.first().is_some_and(Table::is_scoped)
     }
 
     pub(crate) fn is_unknown(&self) -> bool {

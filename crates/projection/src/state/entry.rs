@@ -194,6 +194,16 @@ impl Entry {
         }
     }
 
+    /// Whether the live build has scoped rows, and may not reach an erasure in the log for a long time.
+    pub(crate) fn misses_erasures(&self) -> bool {
+        let live = self.live();
+        let is_halted = self.is_paused()
+            || live.is_frozen()
+            || live.has_stopped()
+            || (live.is_outdated() && self.coverage() != Coverage::Whole);
+        is_halted && live.has_scoped_rows()
+    }
+
     /// Starts tracking whether the view has caught up. From now on, only `mark_whole` marks it as caught up.
     pub(crate) fn track_coverage(&self) {
         self.coverage.send_modify(|coverage| {

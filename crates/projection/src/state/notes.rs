@@ -38,6 +38,10 @@ pub(crate) struct BuildNotes {
     pub(crate) is_frozen: bool,
     /// For a scoped view, the positions up to which the rows of purged aggregates have been deleted.
     pub(crate) erased: Positions,
+    /// For a scoped view, the positions up to which the rows of all erased aggregates have been deleted, whether they
+    /// are purged or not.
+    #[serde(skip_serializing_if = "Positions::is_empty")]
+    pub(crate) cleared: Positions,
     /// Identifies the view code that was active when these tables were created.
     pub(crate) first_code: Option<u64>,
     /// The version of the time zone database when these tables were created, such as `2026a`.
@@ -89,6 +93,8 @@ pub(crate) enum Note {
     /// appears in a `Report`.
     Frozen,
     Erased(Position),
+    /// Raises `cleared`, and with it `erased`. A projector of a delegated shard never makes this note.
+    Cleared(Position),
     /// Replaces the sampled events. Ignored if the `erasures` count has changed since they were sampled, because they
     /// may then belong to an erased aggregate.
     Sample {
@@ -118,6 +124,10 @@ impl BuildNotes {
             Note::NeedsRebuild => self.needs_rebuild = true,
             Note::Frozen => (self.is_frozen, self.needs_rebuild) = (true, true),
             Note::Erased(Position { shard, number }) => self.erased.raise(shard, number),
+            Note::Cleared(Position { shard, number }) => {
+                self.cleared.raise(shard, number);
+                self.erased.raise(shard, number);
+            }
             Note::Sample { sample, erasures } if erasures == self.erasures => {
                 self.sample = Some(sample)
             }

@@ -255,14 +255,10 @@ fn only_history_of_the_same_aggregates_spares_events_the_warning() {
 }
 
 #[test]
-fn a_plan_says_when_callers_see_a_column_that_is_or_was_hidden() {
+fn a_plan_says_when_callers_see_a_column_that_was_hidden() {
     let hidden = "m.views.people.columns.salary = {type: 'integer', hidden: true};";
     let shown = "m.views.people.columns.salary = 'integer';";
-    for (before, after, words) in [
-        (hidden, shown, "newly see its hidden column `salary`"),
-        (shown, hidden, "its column `salary` until the rebuild ends"),
-    ] {
-        let warnings = Firm::new(before).warnings(after);
-        assert!(warnings.iter().any(|it| it.contains(words)), "{warnings:?}");
-    }
+    let warnings = Firm::new(hidden).warnings(shown);
+    let words = "newly see its hidden column `salary`";
+    assert!(warnings.iter().any(|it| it.contains(words)), "{warnings:?}");
 }

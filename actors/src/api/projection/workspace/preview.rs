@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Halt, Loaded, Stored, Workspace};
 use crate::api::names::{ShardId, StreamName};
+use crate::api::projection::extras::is_derived;
 use crate::api::projection::state_rows::{STATE_TABLE, sorted, state_bytes};
 use crate::api::projection::{ColumnKind, DecodedEvent, Key, ProjectionDefinition, Table, Value};
 use crate::api::request::{Failure, FailureKind};
@@ -104,23 +105,33 @@ impl Preview {
     /// bytes as they are. The second hashes them sorted, so that the iteration order of a `HashMap` does not affect it.
     #[must_use]
     pub fn state_digests(&self) -> [u64; 2] {
-        let table = self
-            .definition
-            .tables
-            .iter()
-            .position(|it| it.name == STATE_TABLE);
-        let rules = self.definition.compiled_sources().0.values().next();
-        let (mut exact, mut unordered) = (Wrapping(0_u64), Wrapping(0_u64));
-        if let Some((table, rules)) = table.zip(rules) {
-            let keys = self.workspace.slots[table].keys();
-            let rows = keys.filter_map(|key| self.workspace.current(table, key));
-            for mut bytes in rows.filter_map(|row| state_bytes(&**rules, row)) {
-                exact += xxh3_64(&bytes);
-                bytes.sort_unstable();
-                unordered += xxh3_64(&bytes);
+        let mut digests = RowDigests::default();
+        let mut tables = self.definition.tables.iter();
+        if let Some(table) = tables.position(|it| it.name == STATE_TABLE) {
+            for row in self.rows_of(table) {
+                digests.add(&self.definition, table, row);
             }
         }
-        [exact.0, unordered.0]
+        let [_, exact, unordered] = digests.sums;
+        [exact, unordered]
+    }
+
+    /// The digests of all rows, after `stored_form` has converted each value.
+    #[must_use]
+    pub fn row_digests(&self, stored_form: &dyn Fn(Value) -> Value) -> RowDigests {
+        let mut digests = RowDigests::default();
+        for table in RowDigests::tables(&self.definition) {
+            for row in self.rows_of(table) {
+                let row: Vec<Value> = row.iter().cloned().map(stored_form).collect();
+                digests.add(&self.definition, table, &row);
+            }
+        }
+        digests
+    }
+
+    fn rows_of(&self, table: usize) -> impl Iterator<Item = &[Value]> {
+        let keys = self.workspace.slots[table].keys();
+        keys.filter_map(move |key| self.workspace.current(table, key))
     }
 
     /// Estimated memory use. Constant time.
@@ -161,10 +172,7 @@ impl Preview {
 
     /// Adds the changes to the digest and the size.
     fn commit(&mut self) {
-        // Whether the order of JSON keys counts in the digest. Modules with `api: 2`, which `has_zones` implies,
-        // preserve that order. A Rust source type may not: a `HashMap`'s order differs between runs.
-        let has_key_order =
-            self.definition.has_zones() && self.definition.compiled_sources().0.is_empty();
+        let has_key_order = has_key_order(&self.definition);
         for change in self.workspace.changes() {
             let table = &self.definition.tables[change.table];
             if let Stored::Row(old) = change.stored {
@@ -181,6 +189,45 @@ impl Preview {
         self.workspace.stored();
         self.workspace.matches = matches;
     }
+}
+
+/// Order-independent digests of a view's rows, with which stored rows are compared with a [`Preview`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RowDigests {
+    /// The digest of the rows, followed by the two of [`Preview::state_digests`].
+    pub sums: [u64; 3],
+    /// The estimated memory that the rows take in a preview.
+    pub bytes: usize,
+}
+
+impl RowDigests {
+    /// The indexes of the tables that handlers fill. The store derives the others.
+    pub fn tables(definition: &ProjectionDefinition) -> impl Iterator<Item = usize> {
+        let tables = definition.tables.iter().enumerate();
+        let filled = tables.filter(|(_, it)| !is_derived(&it.name) || it.name == STATE_TABLE);
+        filled.map(|(at, _)| at)
+    }
+
+    /// Adds a row of the table with this index.
+    pub fn add(&mut self, definition: &ProjectionDefinition, table: usize, row: &[Value]) {
+        let (table, [rows, exact, unordered]) = (&definition.tables[table], &mut self.sums);
+        self.bytes += ENTRY_BYTES + row_bytes(row);
+        *rows = rows.wrapping_add(row_hash(table, row, has_key_order(definition)));
+        if table.name == STATE_TABLE
+            && let Some(rules) = definition.compiled_sources().0.values().next()
+            && let Some(mut bytes) = state_bytes(&**rules, row)
+        {
+            *exact = exact.wrapping_add(xxh3_64(&bytes));
+            bytes.sort_unstable();
+            *unordered = unordered.wrapping_add(xxh3_64(&bytes));
+        }
+    }
+}
+
+/// Whether the order of JSON keys counts in a digest. Modules with `api: 2`, which `has_zones` implies, preserve that
+/// order. A Rust source type may not: a `HashMap`'s order differs between runs.
+fn has_key_order(definition: &ProjectionDefinition) -> bool {
+    definition.has_zones() && definition.compiled_sources().0.is_empty()
 }
 
 fn letter_hash(stream: &StreamName, sequence: u64) -> u64 {

@@ -32,6 +32,7 @@ use crate::api::Endpoint;
 use crate::api::access::{self, EventFilter, failures};
 use crate::api::aggregates::history::put_event;
 use crate::api::app::App;
+use crate::api::export::wait_for_missed_erasures;
 use crate::api::extract::{AppState, Connection};
 use crate::api::positions::{
     CHECKSUM_TIMEOUT, Checksum, Checksums, other_history, require_reached, require_resumable,
@@ -118,6 +119,8 @@ async fn answer(
         return Err(Box::new(no_reachable_replica(&unreadable)));
     }
     let stream_slot = StreamSlot::take(&app, &connection)?;
+    let deadline = Instant::now() + app.limits.answer_within();
+    wait_for_missed_erasures(&app, selection.shards(), deadline).await?;
     verify(&app, &selection, &mut start).await?;
     let reader = Reader {
         app: Arc::clone(&app),

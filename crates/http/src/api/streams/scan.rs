@@ -179,6 +179,7 @@ impl<'a> Scan<'a> {
         if !missing.is_empty() {
             return Err(no_reachable_replica(&missing));
         }
+        export::wait_for_missed_erasures(app, selection.shards(), deadline).await?;
         let mut tails = Vec::new();
         if let Some(positions) = resumed {
             for position in positions {
