@@ -336,6 +336,7 @@ impl Projections {
             streams: deps.streams,
             planning: tokio::sync::Mutex::default(),
             tracks_coverage: AtomicBool::new(false),
+            is_comparing: AtomicBool::new(false),
             max_group_rows: node.max_group_rows,
             far_behind_events: far_behind_events(node.rebuild_buffer_bytes),
             program,

@@ -3,9 +3,11 @@
 //! The old binary cannot be run for comparison. So the writing node projects a sample of the view's events in memory,
 //! and stores digests of the result. After an upgrade, the new binary projects the same events, and rebuilds the view
 //! if the digests differ. The view's existing rows are not updated during the comparison, or after it finds a
-//! difference.
+//! difference. A sample can miss a change, so [all rows](comparison) are compared afterwards.
 //!
 //! Invariant: a sample taken by another binary is replaced only in the write that stores the comparison's result.
+
+mod comparison;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use crate::pipeline::projector::ProjectorError;
 use crate::query::views::Shared;
 use crate::state::build::Build;
 use crate::state::metrics;
-use crate::state::notes::{BuildNotes, Note};
+use crate::state::notes::{BuildNotes, Comparison, Note};
 use crate::state::sample::{Digests, Pick, Picks, Probe, Sample};
 
 /// Limits on the stream prefix replayed before a sampled record. Changing them invalidates stored digests.
@@ -102,6 +104,13 @@ impl Shared {
             sample: Arc::new(sampler.take(picks).await?),
             erasures: notes.erasures,
         }];
+        let is_of_other_binary = match &notes.sample {
+            Some(sample) => sample.program != self.program,
+            None => notes.first_code != sampler.definition.code(),
+        };
+        if is_of_other_binary {
+            changes.push(Note::Comparison(Some(Comparison::Pending)));
+        }
         if differs {
             // Stop updating these tables only if they are the ones that serve queries. A rebuild in progress must keep
             // going, or it would never finish.

@@ -8,6 +8,7 @@ use crate::query::views::Views;
 use crate::state::build::{Build, Progress};
 use crate::state::entry::{Entry, Rebuild, Withheld};
 use crate::state::lag::{Lag, Reached};
+use crate::state::notes::Comparison;
 use crate::store::sqlite::alarm::CorruptionAlarm;
 
 /// A projection's state.
@@ -58,6 +59,9 @@ pub struct ProjectionStatus {
     /// Whether the view still has rows written by older code, because a deployment skipped the rebuild.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub kept_rows: bool,
+    /// Whether a replay with this binary gives other shared rows than the stored ones.
+    #[serde(skip)]
+    pub differs: bool,
 }
 
 /// The progress of a rebuild.
@@ -133,6 +137,7 @@ impl Views {
             node?.parse().ok()
         };
         let first_code = live.notes.lock().as_ref().map(|it| it.first_code);
+        let comparison = live.notes.lock().as_ref().and_then(|it| it.comparison);
         let shards: Vec<ShardStatus> = live
             .by_shard()
             .map(|(shard, progress)| ShardStatus {
@@ -182,6 +187,7 @@ impl Views {
             rebuild: rebuild.map(|rebuild| self.rebuild_status(&rebuild)),
             shards,
             kept_rows: first_code.is_some_and(|code| code < entry.definition().kept_rows()),
+            differs: comparison == Some(Comparison::Differs),
         }
     }
 

@@ -9,6 +9,7 @@
 //! | has merged events on a standby whose source has several shards | a rebuild after the promotion |
 //! | has just begun a long [initial backfill](super::first_fill) | a rebuild, which loads in bulk |
 //! | has new events, or its [output sample](super::sampling) was taken by another binary | a new sample, and a rebuild if the binaries' rows differ. Rebuilds are sampled too |
+//! | has passed that sample | a comparison of all rows with a replay, and a rebuild if scoped rows differ |
 //!
 //! The work is derived from the stored `BuildNotes`, so it survives a crash or a change of writer.
 
@@ -53,6 +54,7 @@ enum Need {
 impl Shared {
     /// Spawns a maintenance task for each view that needs one and has none running.
     pub(crate) fn begin_upkeep(self: &Arc<Self>) {
+        self.begin_comparison();
         for entry in self.entries.all() {
             self.update_suspension(&entry);
             if entry.live().is_frozen() {

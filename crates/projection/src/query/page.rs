@@ -203,7 +203,7 @@ impl Views {
     }
 
     /// Runs a statement that has no parameters and returns no rows, such as `BEGIN`.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         mut connection: Connection<'_>,
         text: &'static str,

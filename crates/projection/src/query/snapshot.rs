@@ -161,7 +161,7 @@ impl Views {
 
     /// Returns the view's exact offsets as of the connection's open transaction. The offsets in `reached` must not be
     /// ahead of what that transaction sees.
-    pub(super) async fn exact_offsets(
+    pub(crate) async fn exact_offsets(
         &self,
         connection: Connection<'_>,
         build: &Build,
@@ -197,7 +197,7 @@ impl Views {
     }
 
     /// Returns a connection, the live build, and a lower bound on the offsets that the connection sees.
-    pub(super) async fn snapshot(
+    pub(crate) async fn snapshot(
         &self,
         entry: &Entry,
     ) -> Result<(Reader, Arc<Build>, Reached), ViewError> {

@@ -63,6 +63,8 @@ pub(crate) struct Shared {
     pub(crate) planning: tokio::sync::Mutex<u64>,
     /// Whether a view answers only once it has caught up.
     pub(crate) tracks_coverage: AtomicBool,
+    /// Whether a view's rows are being compared with a replay. Views take turns.
+    pub(crate) is_comparing: AtomicBool,
     pub(crate) max_group_rows: u64,
     /// A rebuild that is more than this many events behind loads its rows in bulk.
     pub(crate) far_behind_events: u64,
@@ -403,7 +405,7 @@ impl Views {
     }
 
     /// Converts a failed row read into the client's error.
-    pub(super) fn failed(&self, error: StoreError) -> ViewError {
+    pub(crate) fn failed(&self, error: StoreError) -> ViewError {
         match error {
             StoreError::Sql(error) => self.store_error(error),
             error => self.damage(&error),
@@ -428,7 +430,7 @@ impl Views {
         }
     }
 
-    pub(super) fn dialect(&self) -> Dialect {
+    pub(crate) fn dialect(&self) -> Dialect {
         if self.is_shared() {
             Dialect::Postgres
         } else {

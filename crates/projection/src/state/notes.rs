@@ -49,10 +49,21 @@ pub(crate) struct BuildNotes {
     pub(crate) zones: Option<String>,
     /// The number of [`Note::Forget`] changes applied so far, each of which records an erased aggregate.
     pub(crate) erasures: u64,
+    /// `None` unless another binary wrote rows that this one has not found equal to a replay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) comparison: Option<Comparison>,
     /// Sampled events, with digests of the rows that they produced. Stored separately, so that nodes which poll the
     /// other fields do not have to read it.
     #[serde(skip)]
     pub(crate) sample: Option<Arc<Sample>>,
+}
+
+/// What is known of rows that another binary wrote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Comparison {
+    Pending,
+    /// A replay gives other shared rows.
+    Differs,
 }
 
 /// The version of the functions that a module's view handlers can call. The default is this binary's.
@@ -101,6 +112,8 @@ pub(crate) enum Note {
         sample: Arc<Sample>,
         erasures: u64,
     },
+    /// Only the store's writer compares rows, so this never appears in a `Report`.
+    Comparison(Option<Comparison>),
     /// Takes an erased aggregate out of the sample.
     Forget(StreamName),
     /// A standby cluster merged the shards' events by time. Only unscoped views merge shards, and they are never
@@ -132,6 +145,7 @@ impl BuildNotes {
                 self.sample = Some(sample)
             }
             Note::Sample { .. } => {}
+            Note::Comparison(comparison) => self.comparison = comparison,
             Note::Forget(stream) => {
                 self.erasures += 1;
                 if let Some(sample) = &mut self.sample

@@ -329,16 +329,9 @@ impl TableSql {
         mut connection: Connection<'_>,
         scan: &Scan,
     ) -> Result<Vec<Loaded>, StoreError> {
-        let name = |column: usize| self.names.get(column).map_or("NULL", String::as_str);
-        let mut values = vec![scan.value.clone()];
-        let condition = match (scan.column, &scan.value) {
-            (Scan::OWNER, Value::Text(id)) => {
-                // `0` follows `/` in ASCII, so this range covers the prefix `id/`.
-                values.extend([format!("{id}/"), format!("{id}0")].map(Value::from));
-                let key = name(self.key_at);
-                format!("{key} = ? OR ({key} >= ? AND {key} < ?)")
-            }
-            (column, _) => format!("{} = ?", name(column)),
+        let (condition, mut values) = match (scan.column, &scan.value) {
+            (Scan::OWNER, Value::Text(id)) => self.owned_by(id),
+            (column, value) => (format!("{} = ?", self.name(column)), vec![value.clone()]),
         };
         values.push(number(scan.limit as u64));
         let text = format!("{} WHERE {condition} LIMIT ? + 0", self.select_all);
@@ -358,6 +351,42 @@ impl TableSql {
             });
         }
         Ok(loaded)
+    }
+
+    /// Passes the rows of one aggregate, or all rows, to `take` until it returns `false`.
+    pub(crate) async fn each(
+        &self,
+        mut connection: Connection<'_>,
+        owner: Option<&str>,
+        take: &mut (dyn FnMut(Vec<Value>) -> bool + Send),
+    ) -> Result<(), StoreError> {
+        let (text, values) = match owner.map(|id| self.owned_by(id)) {
+            Some((condition, values)) => (format!("{} WHERE {condition}", self.select_all), values),
+            None => (self.select_all.clone(), Vec::new()),
+        };
+        let (has_sums, mut damage) = (matches!(connection, Connection::Sqlite(_)), None);
+        let mut open = |row: Vec<Value>| {
+            if !has_sums {
+                return take(row);
+            }
+            let opened = self.sums.open(row).map_err(|error| damage = Some(error));
+            opened.is_ok_and(|(values, _)| take(values))
+        };
+        (connection.each(text, &values, &self.read_types, &mut open)).await?;
+        damage.map_or(Ok(()), Err)
+    }
+
+    fn name(&self, column: usize) -> &str {
+        self.names.get(column).map_or("NULL", String::as_str)
+    }
+
+    /// The condition for the rows of an aggregate, and its parameters.
+    fn owned_by(&self, id: &str) -> (String, Vec<Value>) {
+        // `0` follows `/` in ASCII, so this range covers the prefix `id/`.
+        let values = [id.to_owned(), format!("{id}/"), format!("{id}0")].map(Value::from);
+        let key = self.name(self.key_at);
+        let condition = format!("{key} = ? OR ({key} >= ? AND {key} < ?)");
+        (condition, values.into())
     }
 
     async fn select_in(

@@ -13,7 +13,7 @@ use phalanx_journal::MemoryDisk;
 
 use super::purges::{MARKER, erase, holds_marker, purge, purged};
 use super::registry;
-use crate::state::notes::RuntimeVersion;
+use crate::state::notes::{Comparison, RuntimeVersion};
 use crate::state::sample::Sample;
 use crate::tests::kit::{World, all, on_both_stores, rows, until, writes};
 use crate::{Activity, Freshness, NodeOptions, Projections};
@@ -22,6 +22,8 @@ on_both_stores!(
     each_change_rebuilds_the_view_and_the_same_code_does_not,
     an_erased_aggregate_leaves_the_sample_and_causes_no_rebuild,
     a_rebuild_that_the_former_program_began_is_not_trusted,
+    a_change_that_the_sample_misses_rebuilds_scoped_rows,
+    a_change_that_the_sample_misses_is_reported_for_shared_rows,
 );
 
 macro_rules! view {
@@ -127,7 +129,7 @@ async fn start<P: Projection>(world: &World, program: u64) -> Projections {
     projections
 }
 
-/// Waits until the live build is current, and sampled by this binary.
+/// Waits until the live build is current, and sampled and compared by this binary.
 async fn settle(projections: &Projections, world: &World) -> Arc<Sample> {
     let views = projections.views();
     let entry = views.0.entries.get("view").unwrap();
@@ -141,7 +143,8 @@ async fn settle(projections: &Projections, world: &World) -> Arc<Sample> {
         sample = notes
             .sample
             .filter(|it| it.program == views.0.program && !it.probes.is_empty());
-        is_alone && !is_due && !notes.needs_rebuild && sample.is_some()
+        let is_compared = notes.comparison != Some(Comparison::Pending);
+        is_alone && is_compared && !is_due && !notes.needs_rebuild && sample.is_some()
     })
     .await;
     sample.unwrap()
@@ -317,6 +320,53 @@ async fn a_rebuild_that_the_former_program_began_is_not_trusted(mut world: World
         projections.stop().await;
         assert_eq!(run::<Total<1>>(&world, program + 1).await.1, [1, 5050]);
     }
+}
+
+// Edits 0 and 1 give a row to the deposit of 50 cents alone, which is in no sample. Edits from 10 on have shared rows.
+view!(Rare, {
+    let rare = none().on::<Account>(|event, meta, rows| match event {
+        AccountEvent::MoneyDeposited { amount_cents, .. } => {
+            let is_rare = *amount_cents == 50;
+            match (EDIT % 10, is_rare) {
+                (0, true) => update(rows, &format!("{}/rare", meta.aggregate_id), |_| 1),
+                (1, true) => update(rows, &format!("{}/rare", meta.aggregate_id), |_| 2),
+                _ => Ok(()),
+            }
+        }
+        _ => Ok(()),
+    });
+    match EDIT {
+        ..10 => rare.per_aggregate(),
+        _ => rare,
+    }
+});
+
+async fn a_change_that_the_sample_misses_rebuilds_scoped_rows(mut world: World) {
+    long_stream::<Account>(&mut world, "a");
+    assert_eq!(run::<Rare<0>>(&world, 1).await, (1, vec![1]));
+    assert_eq!(run::<Rare<0>>(&world, 2).await, (1, vec![1]));
+    // The row changes, goes, and returns.
+    assert_eq!(run::<Rare<1>>(&world, 3).await, (2, vec![2]));
+    assert_eq!(run::<Rare<2>>(&world, 4).await, (3, vec![]));
+    assert_eq!(run::<Rare<0>>(&world, 5).await, (4, vec![1]));
+}
+
+async fn a_change_that_the_sample_misses_is_reported_for_shared_rows(mut world: World) {
+    async fn differs<P: Projection>(world: &World, program: u64) -> (i64, bool) {
+        let projections = start::<P>(world, program).await;
+        settle(&projections, world).await;
+        let status = projections.views().status("view").unwrap();
+        projections.stop().await;
+        (status.build, status.differs)
+    }
+    for id in ["a", "b", "c"] {
+        long_stream::<Account>(&mut world, id);
+    }
+    assert_eq!(differs::<Rare<10>>(&world, 1).await, (1, false));
+    assert_eq!(differs::<Rare<10>>(&world, 2).await, (1, false));
+    assert_eq!(differs::<Rare<11>>(&world, 3).await, (1, true));
+    assert_eq!(differs::<Rare<11>>(&world, 3).await, (1, true));
+    assert_eq!(differs::<Rare<10>>(&world, 4).await, (1, false));
 }
 
 // Edit 1 adds a scope.

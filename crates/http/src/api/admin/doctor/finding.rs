@@ -170,6 +170,11 @@ pub(super) const STORE_NOT_KEPT: Kind = Kind(
      Alternatively, add a member that has the role `query` to that \
      setting.",
 );
+pub(super) const VIEW_DIFFERS: Kind = Kind(
+    "view-differs",
+    "Run `phalanx projections rebuild NAME`, with `--node` for each of these nodes. If the view's handlers have \
+     changed, raise its `VERSION` next time. If not, its rows depend on the order of concurrent events.",
+);
 pub(super) const VIEW_STOPPED: Kind = Kind(
     "view-stopped",
     "Resume the view, with `--node` for each of these nodes, or fix the error that `GET /v1/projections` shows.",

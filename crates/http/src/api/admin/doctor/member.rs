@@ -262,6 +262,10 @@ async fn of_views(app: &App) -> Vec<Finding> {
             let refusal = skip_refusal(app, view.name);
             findings.extend(parked(view.name, view.dead_letters, refusal.as_deref()));
             findings.extend(view.rebuild.as_ref().and_then(|it| of_rebuild(&what, it)));
+            if view.differs && view.rebuild.is_none() {
+                let detail = format!("{what} has other rows than a replay with this binary gives");
+                findings.push(finding::VIEW_DIFFERS.found(detail));
+            }
             findings.push(match view.state {
                 Activity::Running => continue,
                 Activity::Paused => finding::VIEW_STOPPED.found(format!("{what} is paused")),
