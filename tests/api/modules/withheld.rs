@@ -46,7 +46,6 @@ fn a_column_that_becomes_hidden_is_gone_before_the_rebuild_ends() {
         let hiding = "m.views.staff.columns.person = {type: 'text', hidden: true};
             delete m.views.staff.links;";
         site.deploy("bills", &bills(&format!("{STAFF} {hiding}")));
-        site.wait_for("/v1/views/staff", "/lag/outdated", json!(true));
         let check = |site: &Fixture| {
             let shown = json!({"id": "a", "total": 7});
             assert_eq!(site.get("/v1/views/staff")["rows"][0], shown);

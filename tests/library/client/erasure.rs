@@ -1,7 +1,9 @@
 //! Erasures through the typed client and the test node.
 
 use phalanx::client::{Error, SendError};
+use phalanx::node::Node;
 use phalanx::prelude::*;
+use phalanx::settings::Settings;
 
 use super::cart::{Cart, CartRow, Carts, Command, program};
 use super::{SOON, open};
@@ -58,4 +60,42 @@ async fn an_erased_aggregate_is_absent_takes_no_command_and_is_purged() {
         .rows;
     let ids: Vec<&str> = rows.iter().map(|row| row.id.as_str()).collect();
     assert_eq!(ids, ["full"]);
+}
+
+/// A view with shared rows that says nothing of erasures.
+#[derive(Debug)]
+struct Silent;
+
+impl Projection for Silent {
+    const NAME: &'static str = "silent";
+    const VERSION: u32 = 1;
+    const DESCRIPTION: &'static str = "The ids of carts.";
+
+    fn tables() -> Vec<Table> {
+        vec![Table::new("silent", "id").text("id")]
+    }
+
+    fn subscriptions() -> Subscriptions {
+        Subscriptions::default().on::<Cart>(|_, meta, rows| {
+            rows.put("silent", Row::default().with("id", meta.aggregate_id))
+        })
+    }
+}
+
+#[tokio::test]
+async fn a_program_does_not_start_until_its_shared_rows_say_what_an_erasure_does() {
+    let directory = harness::temp_dir();
+    let mut settings = Settings::default();
+    settings.node.data_dir = directory.path().join("data");
+    settings.http.listen = "127.0.0.1:0".parse().unwrap();
+    settings.cluster.listen = "127.0.0.1:0".parse().unwrap();
+    let program = Node::builder().aggregate::<Cart>().projection::<Silent>();
+    let refusal = program.start(settings).await.unwrap_err().to_string();
+    for words in [
+        "`silent`",
+        "an erased `cart`",
+        "`on_erased` or `keeps_erased`",
+    ] {
+        assert!(refusal.contains(words), "{refusal}");
+    }
 }

@@ -103,6 +103,9 @@ impl Shared {
                 .is_none_or(|it| !keeps_builds(&entry, it))
             {
                 entry.is_withdrawn.store(true, Ordering::Relaxed);
+                if let Some(definition) = next.get(entry.name) {
+                    entry.live().narrow_to(definition);
+                }
                 stopped.extend(entry.builds());
                 entry.abandon_rebuild();
             }

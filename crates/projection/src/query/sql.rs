@@ -127,7 +127,7 @@ impl Views {
     /// a private table `VIEW_TABLE`, and a list column's items `VIEW_COLUMN`. If such a name is also another view's
     /// name, it refers to that view.
     fn sql_tables(&self, build: &Build, words: &BTreeSet<String>) -> Vec<(String, String)> {
-        let (Some(view), [_, others @ ..]) = (build.view.as_deref(), &*build.tables) else {
+        let (Some(view), [_, others @ ..]) = (build.view(), &*build.tables) else {
             return Vec::new();
         };
         let mut sources = Vec::new();

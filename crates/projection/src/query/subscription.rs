@@ -110,7 +110,7 @@ struct Followed {
 
 impl Followed {
     fn new(build: &Build, filter: Option<&RowFilter>) -> Self {
-        let visible = filter.map(|filter| match build.view.as_deref() {
+        let visible = filter.map(|filter| match build.view() {
             Some(table) => filter.predicate(table),
             None => Predicate::default(),
         });

@@ -575,7 +575,7 @@ impl Views {
 
 /// The table of the view's rows, with the columns that queries may see.
 pub(crate) fn view_table(build: &Build) -> Result<&Table, ViewError> {
-    let table = build.view.as_deref().ok_or(ViewError::Unknown)?;
+    let table = build.view().ok_or(ViewError::Unknown)?;
     // Lookups, cursors and change streams all reveal keys.
     if table.find(&table.key).is_some_and(|key| key.hidden) {
         let view = &build.name;

@@ -47,8 +47,10 @@ pub(crate) struct Build {
     pub(crate) version: u32,
     /// The table schemas at creation.
     pub(crate) tables: Vec<Table>,
-    /// The first table as queries see it: a column is visible only if the view's current definition shows it too.
-    pub(crate) view: Option<Box<Table>>,
+    /// See [`Build::view`].
+    view: Option<Box<Table>>,
+    /// Replaces `view` once a deployment has announced the next definition.
+    next_view: OnceLock<Box<Table>>,
     /// The definition that wrote the rows; `None` if its code is no longer available.
     pub(crate) definition: Option<Arc<ProjectionDefinition>>,
     /// Whether this build differs from the view's current definition in its version or columns.
@@ -116,10 +118,23 @@ impl fmt::Debug for Build {
 }
 
 impl Build {
+    /// The first table as queries see it: a column is visible only if the view's current definition shows it too.
+    pub(crate) fn view(&self) -> Option<&Table> {
+        self.next_view.get().or(self.view.as_ref()).map(Box::as_ref)
+    }
+
+    /// Hides the columns that `next` does not show, before a deployment replaces this instance.
+    pub(crate) fn narrow_to(&self, next: &ProjectionDefinition) {
+        if let Some((own, next)) = self.view.as_ref().zip(next.tables.first()) {
+            self.next_view
+                .get_or_init(|| Box::new(own.narrowed_to(next)));
+        }
+    }
+
     /// Whether a change is visible to queries: it is in the first table, which holds the view's rows, and affects a
     /// visible column.
     pub(crate) fn shows(&self, change: &Change<'_>) -> bool {
-        let view = self.view.as_ref();
+        let view = self.view();
         change.table == 0 && view.is_some_and(|table| table.shows(change.columns))
     }
 
@@ -149,6 +164,7 @@ impl Build {
             version: stored.version,
             tables: stored.tables,
             view,
+            next_view: OnceLock::new(),
             definition,
             is_former,
             changes: Arc::new(Changes::new(offsets.clone(), attempts)),

@@ -246,7 +246,9 @@ async fn a_new_version_is_built_while_the_old_rows_answer_and_then_takes_their_p
         (1, Some(2))
     );
     let old = views.list("counts", &[], &at_once()).await.unwrap();
-    assert_eq!((rows(&old), old.lag.events), (first, 1));
+    // They lack the column that the new version has dropped.
+    let shown = vec![serde_json::json!({"id": "a-1"})];
+    assert_eq!((rows(&old), old.lag.events), (shown, 1));
     views.set_paused("counts", false).await.unwrap();
     // A query that waits beyond the old build's offsets gets the new rows.
     let new = views.list("counts", &[], &world.now()).await.unwrap();

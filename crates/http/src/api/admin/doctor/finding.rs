@@ -130,8 +130,8 @@ pub(super) const BACKUP_FAILING: Kind = Kind(
 );
 pub(super) const VIEW_KEEPS_ERASED_ROWS: Kind = Kind(
     "view-keeps-erased-rows",
-    "Make the view scoped, so that each row belongs to one aggregate, or add an `on_erased` handler (`onErased` in a \
-     module) for the aggregate type. Then run `phalanx purge`.",
+    "Make the view scoped, so that each row belongs to one aggregate, or add an `onErased` handler for the \
+     aggregate type. Then run `phalanx purge`.",
 );
 pub(super) const ERASURE_REFUSED: Kind = Kind(
     "erasure-refused",
