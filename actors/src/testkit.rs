@@ -43,7 +43,7 @@ pub use self::projection::{Projecting, projecting};
 pub use self::publication::{Publishing, publishing};
 pub use self::shapes::shapes;
 pub use self::what_if::{WhatIf, what_if};
-pub use self::world::{CommandError, TransactionError, World, world};
+pub use self::world::{CommandError, RejectedEffect, TransactionError, World, world};
 pub use crate::api::presentation::Identity;
 #[doc(inline)]
 pub use crate::api::request::{Failure, FailureKind};

@@ -249,6 +249,14 @@ groups:
           summary: "{{ $value }} effects of {{ $labels.job }} wait for an operator."
           runbook: docs/runbook.md#effects
 
+      - alert: PhalanxEffectsRejected
+        expr: sum by (job) (phalanx_effects_rejected) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} effects of {{ $labels.job }} were rejected, and their senders were not told."
+          runbook: docs/runbook.md#effects
+
       - alert: PhalanxEffectsPaused
         expr: max by (job) (phalanx_effects_paused) == 1
         for: 15m

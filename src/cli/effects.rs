@@ -62,6 +62,22 @@ enum Command {
         /// The id, from the first column of `parked`
         id: String,
     },
+    /// List the rejected effects whose sender has no `rejected` reply
+    Rejected(Paging),
+    /// Send a rejected effect again under a new key; fails if it is rejected again
+    Resend {
+        /// The id, from the first column of `rejected`
+        id: String,
+    },
+    /// Take one or all rejected effects off the list
+    Acknowledge {
+        /// The id, from the first column of `rejected`
+        #[arg(required_unless_present = "all")]
+        id: Option<String>,
+        /// Every rejected effect
+        #[arg(long, conflicts_with = "id")]
+        all: bool,
+    },
     /// Pause delivery; commands still store their effects
     Pause,
     /// Resume delivery
@@ -91,6 +107,8 @@ struct Totals {
     commands: u64,
     timers: u64,
     parked: u64,
+    #[serde(default)]
+    rejected: u64,
 }
 
 #[derive(Deserialize)]
@@ -102,6 +120,8 @@ struct Effect {
     cron: Option<String>,
     zone: Option<String>,
     reason: Option<String>,
+    rejection: Option<String>,
+    rejected_at: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -184,6 +204,12 @@ impl Arguments {
             Command::Retry(parked) => resolve(parked, "retry"),
             Command::Reject { id } => act(id, "reject"),
             Command::Skip(parked) => resolve(parked, "discard"),
+            Command::Rejected(paging) => {
+                get(format!("/v1/effects?{}&state=rejected", paging.query()))
+            }
+            Command::Resend { id } => act(id, "resend"),
+            Command::Acknowledge { id: Some(id), .. } => act(id, "acknowledge"),
+            Command::Acknowledge { id: None, .. } => post("acknowledge"),
             Command::Pause => post("pause"),
             Command::Resume => post("resume"),
         };
@@ -201,6 +227,7 @@ impl Arguments {
             return output::failed(&format_args!("an effect is parked again: {reason}"));
         }
         match self.command {
+            Command::Resend { .. } => show_resent(&body, self.json),
             _ if self.json => output::result(&[&body[..], b"\n"].concat()),
             Command::List(_) | Command::Parked => show(&body, "list of effects", render),
             Command::Scheduled { .. } => show(&body, "list of schedules", render_schedules),
@@ -212,6 +239,11 @@ impl Arguments {
             Command::Skip(Selection { all: true, .. }) => show(&body, "count", |it: Resolved| {
                 format!("{} parked effects are skipped\n", it.count)
             }),
+            Command::Rejected(_) => show(&body, "list of effects", render_rejected),
+            Command::Acknowledge { all: true, .. } => show(&body, "count", |it: Resolved| {
+                format!("{} rejected effects are acknowledged\n", it.count)
+            }),
+            Command::Acknowledge { .. } => output::result(b"the effect is acknowledged\n"),
             Command::Skip(_) => output::result(b"the effect was skipped\n"),
             Command::Retry(_) => output::result(b"the effect is pending again\n"),
             Command::Pause => output::result(b"effects are paused\n"),
@@ -257,6 +289,38 @@ fn show<T: DeserializeOwned>(body: &[u8], what: &str, render: fn(T) -> String) -
         Ok(answer) => output::result(render(answer).as_bytes()),
         Err(error) => output::failed(&format!("failed to parse the {what}: {error}")),
     }
+}
+
+fn show_resent(body: &[u8], as_json: bool) -> ExitCode {
+    let rejection = match serde_json::from_slice::<Outcome>(body) {
+        Ok(outcome) => outcome.rejection,
+        Err(error) => return output::failed(&format!("failed to parse the outcome: {error}")),
+    };
+    let printed = match (as_json, &rejection) {
+        (true, _) => output::result(&[body, b"\n"].concat()),
+        (false, None) => output::result(b"the effect was accepted\n"),
+        (false, Some(_)) => ExitCode::SUCCESS,
+    };
+    rejection.map_or(printed, |code| {
+        let code = output::printable(&code);
+        output::failed(&format!("the effect was rejected again, as {code}"))
+    })
+}
+
+fn render_rejected(page: Page) -> String {
+    let row = |it: Effect| {
+        let [code, time] = [it.rejection, it.rejected_at].map(Option::unwrap_or_default);
+        let cells = [it.id, time, it.target, it.command, code];
+        cells.iter().map(|cell| output::printable(cell)).collect()
+    };
+    let mut text = format!("rejected effects: {}\n", page.totals.rejected);
+    if !page.effects.is_empty() {
+        let header = ["ID", "REJECTED AT", "TARGET", "COMMAND", "REJECTION"];
+        let rows = page.effects.into_iter().map(row).collect();
+        table(&mut text, &header, rows);
+    }
+    write_cursor(&mut text, page.next_cursor);
+    text
 }
 
 fn render_outcome(outcome: Outcome) -> String {
@@ -328,14 +392,20 @@ fn render(page: Page) -> String {
         commands,
         timers,
         parked,
+        rejected,
     } = page.totals;
+    let rejected = match rejected {
+        0 => String::new(),
+        count => format!("; rejected: {count}"),
+    };
     let paused = if page.paused {
         "; delivery is paused"
     } else {
         ""
     };
-    let mut text =
-        format!("pending: {commands} commands, {timers} timers; parked: {parked}{paused}\n");
+    let mut text = format!(
+        "pending: {commands} commands, {timers} timers; parked: {parked}{rejected}{paused}\n"
+    );
     let row = |effect: Effect| {
         let mut due = effect.due.unwrap_or_else(|| "now".to_owned());
         if let Some((cron, zone)) = effect.cron.zip(effect.zone) {

@@ -284,6 +284,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'phalanx_effects_rejected{job="phalanx-bad",shard="0"}', values: 1x60 }
+      - { series: 'phalanx_effects_rejected{job="phalanx-ok",shard="0"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxEffectsRejected",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'phalanx_effects_pending{job="phalanx-bad",shard="0"}', values: 0+200x60 }
       - { series: 'phalanx_effects_pending{job="phalanx-ok",shard="0"}', values: 5x25 5000x35 }
     promql_expr_test:

@@ -4,6 +4,7 @@ mod calls;
 mod deployment;
 mod floats;
 mod parked;
+mod rejected;
 mod transactions;
 
 use std::time::Duration;

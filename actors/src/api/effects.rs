@@ -248,11 +248,43 @@ impl<'a, A: Aggregate> Effects<'a, A> {
 
 /// Declares the reply commands that this aggregate receives when a sent command has an outcome.
 ///
-/// A reply must be marked with `#[schemars(skip)]`, so that no client can fake the outcome.
+/// A reply must be marked with `#[schemars(skip)]`, so that no client can fake the outcome. A rejection without a reply
+/// is listed for an operator, unless you call [`ignore_rejection`](Self::ignore_rejection).
 #[derive(Debug)]
 pub struct Replies<'e, 'a, A> {
     effects: &'e mut Effects<'a, A>,
     are_public: bool,
+}
+
+impl<A: Aggregate> Replies<'_, '_, A> {
+    /// Says that a rejection is normal, and needs neither a reply nor an operator.
+    pub fn ignore_rejection(self) -> Self {
+        self.set(Ok(Reply::none()), |delivery| &mut delivery.rejected)
+    }
+
+    fn set(
+        self,
+        reply: Result<Reply, EffectError>,
+        slot: fn(&mut Delivery) -> &mut Option<Reply>,
+    ) -> Self {
+        let reply =
+            reply.and_then(
+                |it| match !self.are_public && is_public::<A>(&it.command.name) {
+                    true => Err(EffectError::PublicReply(it.command.name)),
+                    false => Ok(it),
+                },
+            );
+        match (
+            reply,
+            self.effects.list.last_mut().map(|last| &mut last.action),
+        ) {
+            (Err(error), _) => self.effects.fail(error),
+            (Ok(reply), Some(Action::Deliver(delivery))) => *slot(delivery) = Some(reply),
+            // The effect that this reply belongs to was invalid, so the command already fails.
+            (Ok(_), _) => {}
+        }
+        self
+    }
 }
 
 impl<A: Aggregate> Replies<'_, '_, A>
@@ -299,30 +331,6 @@ where
     ) -> Self {
         let reply = json_command::<A>(command).and_then(|command| checked::<A>(command, fill));
         self.set(reply, slot)
-    }
-
-    fn set(
-        self,
-        reply: Result<Reply, EffectError>,
-        slot: fn(&mut Delivery) -> &mut Option<Reply>,
-    ) -> Self {
-        let reply =
-            reply.and_then(
-                |it| match !self.are_public && is_public::<A>(&it.command.name) {
-                    true => Err(EffectError::PublicReply(it.command.name)),
-                    false => Ok(it),
-                },
-            );
-        match (
-            reply,
-            self.effects.list.last_mut().map(|last| &mut last.action),
-        ) {
-            (Err(error), _) => self.effects.fail(error),
-            (Ok(reply), Some(Action::Deliver(delivery))) => *slot(delivery) = Some(reply),
-            // The effect that this reply belongs to was invalid, so the command already fails.
-            (Ok(_), _) => {}
-        }
-        self
     }
 }
 

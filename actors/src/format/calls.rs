@@ -132,7 +132,10 @@ pub(super) fn source(target: &StreamName, cause: &Cause) -> Option<StreamName> {
 #[must_use]
 pub fn provider_key(effect: &PendingEffect) -> String {
     let JsonCommand { name, body } = &effect.delivery.command;
-    let text = format!("{}\0{name}\0{body}", effect.id);
+    let text = match effect.resend {
+        0 => format!("{}\0{name}\0{body}", effect.id),
+        resend => format!("{}\0{name}\0{body}\0{resend}", effect.id),
+    };
     let mut key = String::with_capacity(36);
     for (index, byte) in Sha256::digest(text).iter().take(16).enumerate() {
         if matches!(index, 4 | 6 | 8 | 10) {
@@ -192,6 +195,7 @@ mod tests {
             traceparent: String::new(),
             depth: 1,
             parked: None,
+            resend: 0,
         }
     }
 

@@ -8,6 +8,8 @@
 #[doc(hidden)]
 pub mod cron;
 #[doc(hidden)]
+pub mod rejections;
+#[doc(hidden)]
 pub mod transactions;
 
 use std::fmt;
@@ -15,6 +17,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use self::rejections::Rejection;
 use super::codec::CodecError;
 use super::lasting::{Cause, Receipt};
 use super::record::{
@@ -74,7 +77,7 @@ pub struct Delivery {
     /// The reply to send if the target accepts. Timers have no replies, so a cron timer stores its [schedule](cron)
     /// here.
     pub done: Option<Reply>,
-    /// The reply if the target rejects.
+    /// The reply if the target rejects, or the [mark](Reply::none) of a rejection that is normal.
     pub rejected: Option<Reply>,
     /// The condition of a scheduled command.
     pub precondition: Precondition,
@@ -216,6 +219,21 @@ pub enum Update {
     Unpark(EffectId),
     /// Pauses or resumes all of the shard's effects.
     Pause(bool),
+    /// Lists a settled effect as [rejected](rejections), or takes it off that list.
+    Rejected(EffectId, Option<Rejection>),
+}
+
+impl Update {
+    /// The effect that this concerns. `None` for a pause, which concerns all.
+    #[must_use]
+    pub fn effect(&self) -> Option<&EffectId> {
+        match self {
+            Self::Settle(id) | Self::Park(id, _) | Self::Unpark(id) | Self::Rejected(id, _) => {
+                Some(id)
+            }
+            Self::Pause(_) => None,
+        }
+    }
 }
 
 /// An effect that has no outcome yet, with all that its delivery needs.
@@ -239,6 +257,9 @@ pub struct PendingEffect {
     pub depth: u32,
     /// If parked, why the effect awaits an operator.
     pub parked: Option<String>,
+    /// Which resend of a [rejected](rejections) effect this is, or 0. It is part of the keys.
+    #[serde(skip)]
+    pub resend: u32,
 }
 
 /// The idempotency key of an effect's command. It contains spaces, which clients' keys cannot. It includes the event's
@@ -331,6 +352,7 @@ pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
                     traceparent: view.head.traceparent.to_owned(),
                     depth: if restarts { 1 } else { depth.saturating_add(1) },
                     parked: None,
+                    resend: 0,
                 }))
             }
         });

@@ -1,5 +1,6 @@
 //! The data formats that this release writes, and which of them a record needs.
 
+use super::effects::rejections;
 use super::modules;
 use super::record::Record;
 
@@ -17,7 +18,7 @@ pub const NEWEST: u32 = 7;
 /// `accepted_format` has reached that.
 #[must_use]
 pub fn required(record: &Record) -> u32 {
-    match modules::needs_format_7(record) {
+    match modules::needs_format_7(record) || rejections::needs_format(record) {
         true => NEWEST,
         false => BASE,
     }

@@ -88,16 +88,15 @@ enum Schedule {
 
 #[derive(Debug, Deserialize)]
 struct Response {
-    command: JsonCommand,
+    /// `None` for `rejected: "ignore"`.
+    command: Option<JsonCommand>,
     field: Option<String>,
 }
 
 impl Response {
     fn stored(self, fill: fn(String) -> Fill) -> Reply {
-        Reply {
-            command: self.command,
-            fill: self.field.map_or(Fill::Nothing, fill),
-        }
+        let fill = self.field.map_or(Fill::Nothing, fill);
+        (self.command).map_or_else(Reply::none, |command| Reply { command, fill })
     }
 }
 

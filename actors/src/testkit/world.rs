@@ -55,6 +55,7 @@ pub fn world() -> World {
         timer_slots: BTreeMap::new(),
         timers_set: 0,
         erased: BTreeSet::new(),
+        rejected: Vec::new(),
         has_one_shard: false,
     };
     world.aggregate::<Claim>()
@@ -73,7 +74,20 @@ pub struct World {
     timer_slots: BTreeMap<(StreamName, String), TimerSlot>,
     timers_set: u64,
     erased: BTreeSet<StreamName>,
+    rejected: Vec<RejectedEffect>,
     has_one_shard: bool,
+}
+
+/// An effect that was rejected, and has no reply for that. A node lists it for an operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RejectedEffect {
+    /// The aggregate that sent it, as `type/id`.
+    pub source: String,
+    /// The name of the command or call, or `transaction:NAME`.
+    pub command: String,
+    /// The rejection's code.
+    pub rejection: String,
 }
 
 /// Answers a call, given its input as JSON.
@@ -317,6 +331,14 @@ impl World {
     pub fn events<A: Aggregate>(&self, id: &str) -> Vec<A::Event> {
         let instance = self.instances::<A>().by_id.get(id);
         instance.map_or_else(Vec::new, |one| one.events.clone())
+    }
+
+    /// The effects that a node would list as rejected, oldest first: those with neither a
+    /// [`rejected`](crate::effects::Replies::rejected) reply nor
+    /// [`ignore_rejection`](crate::effects::Replies::ignore_rejection).
+    #[must_use]
+    pub fn rejected_effects(&self) -> &[RejectedEffect] {
+        &self.rejected
     }
 
     #[track_caller]

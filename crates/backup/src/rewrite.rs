@@ -55,12 +55,7 @@ pub(super) fn place(record: &Record, layout: &Layout) -> Result<Placement, Codec
 
 /// The shard of the aggregate that produced the updated effect. `None` for a pause, which concerns all effects.
 pub(super) fn shard_of_update(update: &Update, layout: &Layout) -> Option<ShardId> {
-    match update {
-        Update::Settle(id) | Update::Park(id, _) | Update::Unpark(id) => {
-            Some(id.source.shard_in(layout))
-        }
-        Update::Pause(_) => None,
-    }
+    update.effect().map(|id| id.source.shard_in(layout))
 }
 
 /// Renames the internal streams that record calls and dead-letter retries, so that they stay in their aggregate's

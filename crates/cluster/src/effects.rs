@@ -23,6 +23,7 @@ mod loops;
 pub(crate) mod metrics;
 pub mod outcome;
 mod parked;
+pub mod rejected;
 mod resume;
 pub mod schedule;
 mod service;

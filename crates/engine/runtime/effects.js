@@ -108,7 +108,8 @@ function fired(timer) {
 /** @param {Record<string, any>} effect */
 function replies({ call, done, rejected }) {
   if (call === undefined && done !== undefined) fields(done, "`done`", ["command", "body"]);
-  return { done: reply(done, "done"), rejected: reply(rejected, "rejected") };
+  if (typeof rejected === "string" && rejected !== "ignore") throw new ContractError('`rejected` must be a reply, or "ignore"');
+  return { done: reply(done, "done"), rejected: rejected === "ignore" ? { command: null } : reply(rejected, "rejected") };
 }
 
 /**

@@ -77,7 +77,7 @@ export function checkEffect(module, source, effect) {
   if (delivered) effect.isChecked = checkMade(module, delivered);
   const { done, rejected } = Object.values(effect.action)[0];
   if (done) checkReply(module, { type: source, ...done });
-  if (rejected) checkReply(module, { type: source, ...rejected });
+  if (rejected?.command) checkReply(module, { type: source, ...rejected });
 }
 
 /** @type {(module: Record<string, any>, reply: Made) => void} */

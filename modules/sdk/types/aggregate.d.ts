@@ -78,7 +78,8 @@ type WithCode<Name, Body> = {
 /** The command that Phalanx sends back to this aggregate when an effect is done, or when it is rejected. */
 interface Replies<Bodies> {
   done?: OneCommand<Bodies> & { field?: never };
-  rejected?: (OneCommand<Bodies> & { field?: never }) | { [Name in keyof Bodies]: WithCode<Name, Bodies[Name]> }[keyof Bodies];
+  /** Without it, a rejection is listed for an operator. `"ignore"` says that it is normal. */
+  rejected?: "ignore" | (OneCommand<Bodies> & { field?: never }) | { [Name in keyof Bodies]: WithCode<Name, Bodies[Name]> }[keyof Bodies];
 }
 
 /** A call's `done` reply. `field` names the body field that Phalanx fills with the output, so `body` omits it. */

@@ -111,6 +111,8 @@ export interface World<M> {
   endpoint(name: string, handler: (request: EndpointRequest) => EndpointResponse): this;
   /** All requests that an endpoint has received, including retries. */
   requests(endpoint: string): EndpointRequest[];
+  /** The effects that were rejected and lack `rejected`, oldest first. A node lists these for an operator. `source` is `type/id`. */
+  rejectedEffects(): { source: string; command: string; rejection: string }[];
 
   /** Sends a command as a client would. Throws if the command is internal. */
   send<Type extends Types<M>, Name extends keyof Commands<M, Type>>(

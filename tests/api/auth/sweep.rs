@@ -117,12 +117,14 @@ fn plant(address: SocketAddr) -> Vec<Value> {
         .iter()
         .find(|it| it.to_string().contains("idle"));
     let effects = listed(address, "/v1/effects?state=parked", "/effects", 9);
+    let rejected = listed(address, "/v1/effects?state=rejected", "/effects", 1);
     let shared = json!({
         "module": "safe", "deployModule body": revised, "modules": {"safe": revised}, "inbox": "letters",
         "activateModule version": 2, "refold": false,
         "publication": "fillings", "readPublicEventSchema event_type": "filled", "event_type": "Filled",
         "subscription": "mail", "ack_token": pulled.json()["ack_token"], "seekSubscription to": "start",
         "schedule_id": schedule["schedule_id"], "source": "bank", "seekSource to": "start", "shard": 0, "name": "point", "standby": "other",
+        "resendEffect effect": rejected[0]["id"], "acknowledgeEffect effect": rejected[0]["id"],
         "retryEffect effect": effects[0]["id"], "rejectEffect effect": effects[1]["id"],
         "discardEffect effect": effects[2]["id"], "letter": unprojected.unwrap()["id"],
         "retryParkedAggregate letter": unpublished[0]["id"], "skipParkedMessage letter": unpublished[1]["id"],

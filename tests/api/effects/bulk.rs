@@ -46,7 +46,7 @@ fn discarding_all_rejects_schedules_and_spares_what_is_not_parked() {
     fixture.kill_and_restart();
     wait::until("only the timer is left", SOON, || {
         let totals = get(&fixture, "/v1/effects")["totals"].take();
-        (totals == json!({"commands": 0, "timers": 1, "parked": 0})).then_some(())
+        (totals == json!({"commands": 0, "timers": 1, "parked": 0, "rejected": 0})).then_some(())
     });
     let statuses = [first, second, later].map(|path| get(&fixture, &path)["status"].take());
     assert_eq!(statuses, ["rejected", "rejected", "pending"]);

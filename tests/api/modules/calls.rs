@@ -122,6 +122,21 @@ fn the_manuals_cart_is_paid_or_declined() {
 }
 
 #[test]
+fn a_rejected_call_without_a_reply_is_resent_under_a_new_key() {
+    let unanswered = "cart.events.CheckedOut.effects = (_, body) => \
+                      [{call: 'charge', body, done: {command: 'Confirm', field: 'receipt'}}];";
+    let shop = Shop::start(unanswered, "");
+    shop.check_out("a", &["402 Payment Required", CHARGED]);
+    let (list, code) = ("/v1/effects?state=rejected", json!("card-declined"));
+    shop.node.wait_for(list, "/effects/0/rejection", code);
+    let resend = Request::new("POST", "/v1/effects/cart:a:1:0/resend");
+    assert_eq!(shop.node.ok(&resend)["state"], "done");
+    shop.wait_reply("a", json!({"receipt": "ch_1"}));
+    let keys = shop.keys();
+    assert!(keys.len() == 2 && keys[0] != keys[1], "{keys:?}");
+}
+
+#[test]
 fn a_call_is_repeated_under_one_key_until_its_response_gives_an_outcome() {
     let shop = Shop::start("", "");
     shop.check_out("a", &["", "409 Conflict", CHARGED]);

@@ -38,6 +38,7 @@ mod quoted_errors;
 mod random;
 mod reads;
 mod refusals;
+mod rejected_effects;
 mod repeats;
 mod replay_limits;
 mod restored_effects;

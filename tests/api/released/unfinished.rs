@@ -180,7 +180,7 @@ pub(super) fn finish(http: &mut Client, cron_timers: usize) {
 
     let (past, future) = (schedule(http, 2015), schedule(http, 2199));
     wait::until("only the future timers are left", SOON, || {
-        let idle = json!({"commands": 0, "timers": 2 + cron_timers, "parked": 0});
+        let idle = json!({"commands": 0, "timers": 2 + cron_timers, "parked": 0, "rejected": 0});
         let is_sent = get(http, &past)["status"] == "done";
         (is_sent && get(http, "/v1/effects")["totals"] == idle).then_some(())
     });

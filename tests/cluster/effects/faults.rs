@@ -100,7 +100,7 @@ fn money_is_conserved_and_every_timer_fires_once_under_kills_and_pauses() {
     }
     wait::until("nothing is pending", SETTLED_WITHIN, || {
         let totals = get(&mut http, "/v1/effects?limit=1")["totals"].take();
-        (totals == json!({"commands": 0, "timers": 0, "parked": 0})).then_some(())
+        (totals == json!({"commands": 0, "timers": 0, "parked": 0, "rejected": 0})).then_some(())
     });
     for (id, cents) in expected.into_iter().enumerate() {
         assert_eq!(

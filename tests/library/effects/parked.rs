@@ -216,7 +216,7 @@ fn a_loop_ends_at_the_depth_limit() {
     let page = node.get("/v1/effects").send().json();
     assert_eq!(
         page["totals"],
-        json!({"commands": 0, "timers": 0, "parked": 0})
+        json!({"commands": 0, "timers": 0, "parked": 0, "rejected": 0})
     );
 }
 

@@ -161,7 +161,7 @@ fn effects_to_and_from_an_aggregate_with_a_new_event_resume() {
     node.stop();
 
     let (_node, mut http) = start(&setup, "edited");
-    let none = json!({"commands": 0, "timers": 0, "parked": 0});
+    let none = json!({"commands": 0, "timers": 0, "parked": 0, "rejected": 0});
     await_value(&mut http, "/v1/effects", "/totals", none);
     let new = events(&mut http, "new");
     let reply = json!({"Unfollowed": {"who": "course:target"}});

@@ -279,6 +279,14 @@ pub struct CallReplies<'e, 'a, A, C> {
     _call: PhantomData<fn() -> C>,
 }
 
+impl<A: Aggregate, C: Call> CallReplies<'_, '_, A, C> {
+    /// Says that a rejection is normal, and needs neither a reply nor an operator.
+    pub fn ignore_rejection(mut self) -> Self {
+        self.replies = self.replies.ignore_rejection();
+        self
+    }
+}
+
 impl<A: Aggregate, C: Call> CallReplies<'_, '_, A, C>
 where
     A::Command: Serialize,

@@ -88,19 +88,20 @@ impl Delivery {
         } else {
             &self.rejected
         };
-        reply.as_ref().filter(|_| self.timer.is_none())
+        (reply.as_ref()).filter(|it| self.timer.is_none() && !it.is_none())
     }
 }
 
 impl PendingEffect {
     /// The effect's [`delivery_key`](effects::delivery_key). Each occurrence of a cron timer has a different key, and
-    /// therefore a different [`StepId`](effects::StepId).
+    /// therefore a different [`StepId`](effects::StepId). So has each resend.
     #[doc(hidden)]
     #[must_use]
     pub fn key(&self) -> String {
         let key = effects::delivery_key(&self.id, self.time_us);
         match self.delivery.cron().and(self.delivery.timer.as_ref()) {
             Some(timer) => format!("{key} {}", timer.due_us),
+            None if self.resend > 0 => format!("{key} resend {}", self.resend),
             None => key,
         }
     }

@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 
 use super::instances::Delivered;
-use super::{Pending, World, not_added};
+use super::{Pending, RejectedEffect, World, not_added};
 use crate::api::effects::calls::Returned;
 use crate::api::effects::guard::{Guard, States, Stop, applies_to};
 use crate::api::names::StreamName;
-use crate::format::effects::{Action, Delivery, JsonCommand, starts_chain};
+use crate::format::effects::{Action, JsonCommand, starts_chain};
 use crate::format::erasure::{ERASE_COMMAND, ERASED_CODE};
 
 /// The default of `effects.max_depth`.
@@ -60,12 +60,12 @@ impl World {
             self.queue.len()
         );
         let reply = if delivery.call_name().is_some() {
-            self.answer_call(delivery)
+            self.answer_call(pending)
         } else {
             let rejection = self.guard(pending);
             match rejection.or_else(|| self.command(target, &delivery.command, pending)) {
                 None => delivery.reply(true).map(|reply| reply.filled("")),
-                Some(code) => delivery.reply(false).map(|reply| reply.filled(&code)),
+                Some(code) => self.reject(pending, code),
             }
         };
         if let Some(reply) = reply {
@@ -73,9 +73,24 @@ impl World {
         }
     }
 
+    /// Returns the reply to a rejection. If there is none, lists the effect as a node does.
+    fn reject(&mut self, pending: &Pending, code: String) -> Option<JsonCommand> {
+        let delivery = &pending.delivery;
+        let reply = delivery.reply(false).map(|reply| reply.filled(&code));
+        if delivery.lists_rejection(&code) {
+            self.rejected.push(RejectedEffect {
+                source: pending.source.to_string(),
+                command: delivery.command.name.clone(),
+                rejection: code,
+            });
+        }
+        reply
+    }
+
     /// Runs a call's handler. Returns the command, if any, that reports the outcome to the calling aggregate.
     #[track_caller]
-    fn answer_call(&mut self, delivery: &Delivery) -> Option<JsonCommand> {
+    fn answer_call(&mut self, pending: &Pending) -> Option<JsonCommand> {
+        let delivery = &pending.delivery;
         let JsonCommand { name, body } = &delivery.command;
         let Some(handler) = self.calls.get_mut(name.as_str()) else {
             panic!("the world has no handler for the call `{name}`: add one with `.call(..)`")
@@ -86,7 +101,7 @@ impl World {
                 Returned::Done(output) => {
                     return Some(delivery.done.as_ref()?.filled_with(&output));
                 }
-                Returned::Rejected(code) => return Some(delivery.rejected.as_ref()?.filled(&code)),
+                Returned::Rejected(code) => return self.reject(pending, code),
                 Returned::Failed(error) | Returned::Deferred(error, _) => last_error = error,
                 Returned::Unstorable(reason) => panic!("the call `{name}` is parked: {reason}"),
             }

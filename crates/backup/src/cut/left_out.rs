@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 use std::ops::RangeInclusive;
 
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
+use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE};
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId, StreamName};
@@ -337,13 +337,8 @@ fn concerned_streams(record: &Record) -> Result<Vec<StreamName>, CodecError> {
         return group::participants(record);
     }
     let section = effects::section(record)?;
-    let sources = section
-        .updates
-        .into_iter()
-        .filter_map(|update| match update {
-            Update::Settle(id) | Update::Park(id, _) | Update::Unpark(id) => Some(id.source),
-            Update::Pause(_) => None,
-        });
+    let effects = section.updates.iter().filter_map(effects::Update::effect);
+    let sources = effects.map(|id| id.source.clone());
     let target = section.receipt.map(|receipt| receipt.target);
     Ok(sources.chain(target).collect())
 }

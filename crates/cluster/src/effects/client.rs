@@ -5,7 +5,7 @@ mod tests;
 
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join_all, try_join, try_join_all};
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::names::{ShardId, StreamName};
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::status::NodeCalls;
 use super::outcome::{Course, Report, Step};
+use super::rejected::{self, NotResent, RejectedPage};
 use super::schedule::listing::{Found, Search};
 use super::steps::Stored;
 use crate::routing::Router;
@@ -38,6 +39,11 @@ pub(super) enum Call {
     ResolveAll(Resolution, Reply<u64>),
     Steps(Step, Reply<Stored>),
     Calls(Reply<NodeCalls>),
+    /// Like `List`, for the rejected effects. This call and the following ones need protocol 12.
+    Rejected(Vec<u8>, usize, Reply<RejectedPage>),
+    /// Acknowledges one rejected effect, or all. The reply is their number.
+    Acknowledge(Option<EffectId>, Reply<u64>),
+    Resend(EffectId, Reply<Result<Outcome, NotResent>>),
 }
 
 impl ServiceCall for Call {
@@ -47,7 +53,12 @@ impl ServiceCall for Call {
     fn is_change(&self) -> bool {
         matches!(
             self,
-            Self::Resolve(..) | Self::ResolveAll(..) | Self::Reject(..) | Self::Pause(..)
+            Self::Resolve(..)
+                | Self::ResolveAll(..)
+                | Self::Reject(..)
+                | Self::Pause(..)
+                | Self::Acknowledge(..)
+                | Self::Resend(..)
         )
     }
 }
@@ -139,8 +150,12 @@ impl EffectsClient<'_> {
     /// Sums the effect counts of all shards. `paused` is set if any shard is paused.
     pub async fn counts(&self) -> Result<EffectCounts, Failure> {
         let call = |reply| Call::List(Listing::Parked, Vec::new(), 0, reply);
-        let pages = try_join_all(self.router.ask_all(call, Limit::Each(self.within))).await?;
-        let mut total = EffectCounts::default();
+        let pages = try_join_all(self.router.ask_all(call, Limit::Each(self.within)));
+        let (pages, rejected) = try_join(pages, rejected::count(*self)).await?;
+        let mut total = EffectCounts {
+            rejected,
+            ..EffectCounts::default()
+        };
         for Page { counts, .. } in pages {
             total.ready += counts.ready;
             total.timers += counts.timers;

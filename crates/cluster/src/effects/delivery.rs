@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use jiff::Timestamp;
+use phalanx_actors::format::effects::rejections::GIVEN_UP_CODE;
 use phalanx_actors::format::effects::transactions::CROSS_PARTITION_CODE;
 use phalanx_actors::format::effects::{self, Fill, JsonCommand, PendingEffect, Reply};
 use phalanx_actors::format::erasure::{ERASE_COMMAND, REFUSED_CODE};
@@ -32,8 +33,6 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const ATTEMPTS_BEFORE_PARKING: u32 = 5;
 /// The timeout of each request in [`Deliverer::probe`].
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The rejection code for an effect that an operator abandons.
-const GIVEN_UP: &str = "given-up";
 
 #[derive(Debug)]
 pub(super) struct Deliverer {
@@ -46,12 +45,12 @@ pub(super) struct Deliverer {
 }
 
 impl Deliverer {
-    /// Retries through any outage until the effect has an outcome. Returns the outcome's position.
+    /// Retries through any outage until the effect has an outcome.
     pub(super) async fn deliver(
         &self,
         shard: ShardId,
         effect: &PendingEffect,
-    ) -> Result<Position, Undeliverable> {
+    ) -> Result<Outcome, Undeliverable> {
         let delivered = self.deliver_under_revision(shard, effect).await;
         delivered.map_err(|failure| self.screen(effect, failure))
     }
@@ -73,7 +72,7 @@ impl Deliverer {
         &self,
         shard: ShardId,
         effect: &PendingEffect,
-    ) -> Result<Position, Undeliverable> {
+    ) -> Result<Outcome, Undeliverable> {
         let is_module_failure = |failure: &Undeliverable| match failure {
             Undeliverable::Target(error) | Undeliverable::Reply(error) => {
                 !is_undeployed(error) && self.involves_module(effect)
@@ -125,7 +124,7 @@ impl Deliverer {
         &self,
         shard: ShardId,
         effect: &PendingEffect,
-    ) -> Result<Position, Undeliverable> {
+    ) -> Result<Outcome, Undeliverable> {
         let Some(mut span) = self.start_span(effect) else {
             return self.run(shard, effect, &effect.traceparent).await;
         };
@@ -158,7 +157,7 @@ impl Deliverer {
         shard: ShardId,
         effect: &PendingEffect,
         traceparent: &str,
-    ) -> Result<Position, Undeliverable> {
+    ) -> Result<Outcome, Undeliverable> {
         if effect.depth > self.max_depth {
             return Err(Undeliverable::TooDeep(effect.depth));
         }
@@ -179,7 +178,7 @@ impl Deliverer {
         activity::delivered(effect, &outcome, is_repeated.into_inner());
         self.observe(effect, &outcome);
         self.reply(effect, traceparent, cause, &outcome).await?;
-        Ok(outcome.position)
+        Ok(outcome)
     }
 
     fn outcomes(&self, effect: &PendingEffect, traceparent: &str, cause: &Cause) -> Outcomes {
@@ -244,7 +243,7 @@ impl Deliverer {
             depth: 0,
             ..cause_of(shard, effect)
         };
-        let refusal = Refusal::rejection(GIVEN_UP, "an operator has given the command up");
+        let refusal = Refusal::rejection(GIVEN_UP_CODE, "an operator has given the command up");
         let key = effect.key();
         let command = request(effect, &effect.traceparent, refusal.command(), key, None);
         let command = command.lasting(Some(cause.clone()), None);

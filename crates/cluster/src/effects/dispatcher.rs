@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use phalanx_actors::format::effects::cron;
+use phalanx_actors::format::effects::rejections::Rejection;
 use phalanx_actors::format::effects::{EffectId, PendingEffect, Update};
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
@@ -25,9 +26,9 @@ use super::backlog::{Backlog, Entry};
 use super::loops::Loops;
 use super::metrics::ShardGauges;
 use super::outcome::{Step, record_of};
-use super::parked;
 use super::service::Effects;
 use super::undeliverable::Undeliverable;
+use super::{parked, rejected};
 
 /// How far ahead to scan for timers. Also bounds the delay in noticing a clock change.
 const TIMER_HORIZON: Duration = Duration::from_secs(1);
@@ -35,15 +36,23 @@ const TIMER_HORIZON: Duration = Duration::from_secs(1);
 const AGING_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of effects to read before checking on the running deliveries again.
 const PAGE_EFFECTS: usize = 256;
-/// The maximum number of updates in one record.
+/// The maximum number of effects that one record updates.
 pub(super) const MAX_UPDATES: usize = 256;
 /// The longest reason that is stored with a parked effect, in characters.
 const MAX_REASON_CHARS: usize = 500;
 const SETTLE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A successful delivery yields the outcome's position and, for a cron timer, the next due time. A failed one
-/// yields the reason to park the effect.
-type Delivered = Result<(Position, Option<i64>), Undeliverable>;
+/// A failed delivery yields the reason to park the effect.
+type Delivered = Result<Ended, Undeliverable>;
+
+/// What is stored about an effect that has its outcome.
+struct Ended {
+    outcome: Position,
+    /// A cron timer's next due time.
+    next_due_us: Option<i64>,
+    /// The entry for the list of rejected effects.
+    rejection: Option<Rejection>,
+}
 
 /// An effect whose delivery has ended.
 struct Finished {
@@ -311,7 +320,7 @@ impl<'a> Dispatcher<'a> {
         self.effects.announce_updates(self.shard);
         self.counts = self.effects.journal.fetch_effect_counts(self.shard).await?;
         for Finished { entry, result } in settled {
-            if let Ok((_, Some(due_us))) = result {
+            if let Some(due_us) = result.as_ref().ok().and_then(|it| it.next_due_us) {
                 // Rescan from the cron timer's next due time. The scan may have skipped that occurrence while the
                 // previous one was still in the backlog.
                 self.rewind_timers(due_us);
@@ -349,9 +358,13 @@ async fn deliver(
     } else {
         match effects.deliverer.deliver(shard, &effect).await {
             Ok(outcome) if effect.delivery.cron().is_some() => {
-                Box::pin(repeat(effects, &effect, outcome)).await?
+                Box::pin(repeat(effects, &effect, outcome.position)).await?
             }
-            delivered => delivered.map(|outcome| (outcome, None)),
+            delivered => delivered.map(|outcome| Ended {
+                outcome: outcome.position,
+                next_due_us: None,
+                rejection: rejected::entry(effects, &effect, &outcome),
+            }),
         }
     };
     if let Err(failure) = &delivered {
@@ -377,7 +390,11 @@ async fn repeat(
     let fired_us = record.map_or(now_us, |it| it.time_us.min(now_us));
     Ok(match timer.delivery.next_due_us(fired_us) {
         None => Err(Undeliverable::UnknownZone),
-        next => Ok((outcome, next)),
+        next_due_us => Ok(Ended {
+            outcome,
+            next_due_us,
+            rejection: None,
+        }),
     })
 }
 
@@ -388,21 +405,26 @@ async fn settle(leadership: Leadership, batch: Vec<Finished>) -> Vec<Finished> {
     let mut updates = Vec::with_capacity(batch.len());
     for Finished { entry, result } in &batch {
         let id = entry.id.clone();
-        updates.push(match result {
-            Ok((position, next)) => {
-                match outcomes.iter_mut().find(|at| at.shard == position.shard) {
-                    Some(at) => at.number = at.number.max(position.number),
-                    None => outcomes.push(*position),
-                }
-                match next {
-                    Some(due_us) => cron::repeat(id, *due_us),
-                    None => Update::Settle(id),
-                }
-            }
+        let ended = match result {
+            Ok(ended) => ended,
             Err(reason) => {
-                Update::Park(id, reason.reason().chars().take(MAX_REASON_CHARS).collect())
+                let reason = reason.reason().chars().take(MAX_REASON_CHARS).collect();
+                updates.push(Update::Park(id, reason));
+                continue;
             }
+        };
+        let position = ended.outcome;
+        match outcomes.iter_mut().find(|at| at.shard == position.shard) {
+            Some(at) => at.number = at.number.max(position.number),
+            None => outcomes.push(position),
+        }
+        updates.push(match ended.next_due_us {
+            Some(due_us) => cron::repeat(id, due_us),
+            None => Update::Settle(id),
         });
+        if ended.rejection.is_some() {
+            updates.push(Update::Rejected(entry.id.clone(), ended.rejection.clone()));
+        }
     }
     while let Err(failure) = (leadership.update_effects(updates.clone(), outcomes.clone())).await {
         phalanx_base::debug!(%failure, "failed to store effect results; trying again");

@@ -9,6 +9,8 @@ use phalanx_journal::EffectCounts;
 const PENDING: &str = "phalanx_effects_pending";
 /// Effects that wait for an operator or a deployment; 0 on all but the shard's leader. Labels: `shard`.
 const PARKED: &str = "phalanx_effects_parked";
+/// Rejected effects that no operator has acknowledged; 0 on all but the shard's leader. Labels: `shard`.
+const REJECTED: &str = "phalanx_effects_rejected";
 /// 1 while the delivery of effects is paused; 0 on all but the shard's leader. Labels: `shard`.
 const PAUSED: &str = "phalanx_effects_paused";
 /// Timers that have not fired; 0 on all but the shard's leader. Labels: `shard`.
@@ -37,6 +39,10 @@ impl EffectMetrics {
         describe_gauge!(
             PARKED,
             "Effects that wait for an operator, in the shards that this node leads."
+        );
+        describe_gauge!(
+            REJECTED,
+            "Rejected effects that no operator has acknowledged, in the shards that this node leads."
         );
         describe_gauge!(
             PAUSED,
@@ -70,12 +76,12 @@ impl EffectMetrics {
 
 /// One shard's gauges. They return to zero when this is dropped, so that sums over nodes are right.
 #[derive(Debug)]
-pub(super) struct ShardGauges([Gauge; 4]);
+pub(super) struct ShardGauges([Gauge; 5]);
 
 impl ShardGauges {
     pub(super) fn new(shard: ShardId) -> Self {
         let gauge = |name: &'static str| gauge!(name, "shard" => shard.to_string());
-        Self([PENDING, TIMERS, PARKED, PAUSED].map(gauge))
+        Self([PENDING, TIMERS, PARKED, REJECTED, PAUSED].map(gauge))
     }
 
     pub(super) fn set(&self, counts: EffectCounts) {
@@ -83,6 +89,7 @@ impl ShardGauges {
             counts.ready,
             counts.timers,
             counts.parked,
+            counts.rejected,
             counts.paused.into(),
         ];
         for (gauge, value) in self.0.iter().zip(values) {

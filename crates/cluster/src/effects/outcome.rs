@@ -125,7 +125,7 @@ impl Sent {
         let reply = || Step::Key(effect.id.source.clone(), effects::reply_key(&key));
         Self {
             done: effect.delivery.done.as_ref().map(|_| reply()),
-            rejected: effect.delivery.rejected.as_ref().map(|_| reply()),
+            rejected: effect.delivery.reply(false).map(|_| reply()),
             command: Step::Key(effect.delivery.target, key),
         }
     }
@@ -387,7 +387,7 @@ async fn report(
 
 /// The changes that `record` makes to pending effects. If its aggregate is erased, reads them from the original
 /// record rather than the redacted one, because an erased aggregate's effects are still delivered.
-async fn changes_of(
+pub(super) async fn changes_of(
     service: &Effects,
     shard: ShardId,
     record: &Record,

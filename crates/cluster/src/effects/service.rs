@@ -27,7 +27,7 @@ use super::metrics::{EffectMetrics, ShardGauges};
 use super::outcome::{self, Course};
 use super::schedule::authorization::PermissionCheck;
 use super::schedule::listing;
-use super::{parked, resume};
+use super::{parked, rejected, resume};
 use crate::routing::calls::{Replying, ServiceCall as _, internal};
 use crate::routing::{LeaderService, Router};
 
@@ -169,10 +169,7 @@ impl Effects {
     }
 
     async fn answer(&self, leadership: &Leadership, call: Call) -> Result<Bytes, Failure> {
-        if matches!(
-            call,
-            Call::Resolve(..) | Call::ResolveAll(..) | Call::Reject(..) | Call::Pause(..)
-        ) {
+        if call.is_change() {
             // Fail now if the shard is not serving. Some of these calls deliver a command, which would otherwise be
             // retried until the caller gives up.
             leadership.require_serving()?;
@@ -214,6 +211,15 @@ impl Effects {
                 let types = self.deliverer.router.current_types();
                 reply.with((node, self.deliverer.calls.status(&types)))
             }
+            Call::Rejected(from, limit, reply) => {
+                reply.with(Box::pin(rejected::page(self, leadership, &from, limit)).await?)
+            }
+            Call::Acknowledge(id, reply) => {
+                reply.with(Box::pin(rejected::remove(self, leadership, id)).await?)
+            }
+            Call::Resend(id, reply) => {
+                reply.with(Box::pin(rejected::deliver(self, leadership, &id)).await?)
+            }
             Call::Pause(paused, reply) => {
                 let _stopped = self.interrupt(leadership).await?;
                 let counts = self.journal.fetch_effect_counts(leadership.shard()).await;
@@ -253,7 +259,7 @@ impl Effects {
 
     /// Blanks the body, correlation id and parking reason of effects that belong to an erased aggregate. Such effects
     /// are still delivered, but a listing must not show their content.
-    async fn without_erased_data(
+    pub(super) async fn without_erased_data(
         &self,
         shard: ShardId,
         mut effects: Vec<PendingEffect>,

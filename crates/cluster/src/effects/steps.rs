@@ -221,10 +221,7 @@ async fn look_up(
             }
         }
     }
-    let has_reply = match step.refusal {
-        None => step.effect.delivery.done.is_some(),
-        Some(_) => step.effect.delivery.rejected.is_some(),
-    };
+    let has_reply = step.effect.delivery.reply(step.refusal.is_none()).is_some();
     if step.time_us.is_some() && has_reply {
         match ask(client, Step::Key(source.clone(), effects::reply_key(&key))).await? {
             Stored::Missing | Stored::Transaction { .. } => {}

@@ -4,6 +4,7 @@ pub(crate) mod batch;
 pub(crate) mod calls;
 mod paging;
 pub(crate) mod pending;
+mod rejected;
 mod retried;
 pub(crate) mod sagas;
 pub(crate) mod scheduled;

@@ -285,6 +285,10 @@ codes! {
         "The effect is not parked"
         "Only a parked effect can be rejected or skipped, because a pending one may already be in flight."
         "Wait for its outcome. `POST /v1/effects/pause` pauses all effects.";
+    EffectNotResendable "effect-not-resendable" CONFLICT false NotApplied
+        "The effect cannot be sent again"
+        "Effects are paused, or the aggregate that sent this one is purged, and its command with it."
+        "Resume effects, or acknowledge this one.";
     BackupRefused "backup-refused" CONFLICT false NotApplied
         "The backup point is refused"
         "`rejection` says why. `name-taken`: this timeline already has a point with this name, and points \

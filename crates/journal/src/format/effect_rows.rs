@@ -8,9 +8,11 @@
 //! shard, 2, due time u64, position u64, number u32              id: timers, by time
 //! shard, 3, type 0 id 0, target hash u64, sequence u64, number  id: parked, by source and target
 //! shard, 4                                                      the counts of these three queues
+//! shard, 7, type 0 id 0, sequence u64, number u32               id and rejection: listed as rejected (format 7)
+//! shard, 8                                                      the count of those, unless it is 0
 //! ```
 //!
-//! Invariant: every effect is in exactly one queue.
+//! Invariant: every effect is in exactly one queue. A rejected one has finished, and is in none.
 
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
@@ -31,6 +33,8 @@ const READY: u8 = 1;
 const TIMERS: u8 = 2;
 const PARKED: u8 = 3;
 const COUNTS: u8 = 4;
+const REJECTED: u8 = 7;
+const REJECTED_COUNT: u8 = 8;
 
 /// How many effects a shard has in each queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +45,9 @@ pub struct EffectCounts {
     pub parked: u64,
     /// Whether an operator has paused delivery.
     pub paused: bool,
+    /// The number of effects that are listed as rejected. It is stored and sent separately.
+    #[serde(skip)]
+    pub rejected: u64,
 }
 
 impl EffectCounts {
@@ -95,6 +102,11 @@ impl EffectRange {
 
     pub fn parked(shard: ShardId) -> Self {
         Self::queues(shard, PARKED, PARKED)
+    }
+
+    /// The entries of rejected effects, by source.
+    pub(crate) fn rejected(shard: ShardId) -> Self {
+        Self::queues(shard, REJECTED, REJECTED)
     }
 
     /// The parked effects of one source for one target, in order.
@@ -210,13 +222,29 @@ pub(crate) fn counts_key(shard: ShardId) -> Vec<u8> {
     queue_start(shard, COUNTS)
 }
 
-/// Whether an index key is that of an effect row: an effect, a timer name, a queue entry or the counts.
+pub(crate) fn rejected_key(shard: ShardId, id: &EffectId) -> Vec<u8> {
+    let mut key = queue_start(shard, REJECTED);
+    key.extend_from_slice(id.source.as_str().as_bytes());
+    key.push(0);
+    key.extend_from_slice(&id.sequence.to_be_bytes());
+    key.extend_from_slice(&id.number.to_be_bytes());
+    key
+}
+
+pub(crate) fn rejected_count_key(shard: ShardId) -> Vec<u8> {
+    queue_start(shard, REJECTED_COUNT)
+}
+
+/// Whether an index key is that of an effect row: an effect, a timer name, a queue entry, a rejection or a count.
 pub(crate) fn is_effect_key(key: &[u8]) -> bool {
     if rows::is_of_stream(key) {
         let kind = key.get(rows::stream_prefix(key).len());
         return matches!(kind, Some(&(KIND_EFFECT | KIND_TIMER_NAME)));
     }
-    matches!(key.get(size_of::<ShardId>()), Some(READY..=COUNTS))
+    matches!(
+        key.get(size_of::<ShardId>()),
+        Some(READY..=COUNTS | REJECTED..=REJECTED_COUNT)
+    )
 }
 
 pub(crate) fn seal<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use phalanx_actors::format::codec::{self, ValueType};
+use phalanx_actors::format::codec::{self, CodecError, ValueType};
+use phalanx_actors::format::effects::rejections::Rejection;
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::format::record::FLAG_EFFECTS;
 use phalanx_actors::names::{ShardId, StreamName};
@@ -74,7 +75,11 @@ impl Journal {
 
     pub(crate) fn effect_counts(&self, shard: ShardId) -> Result<EffectCounts, JournalError> {
         let counts = self.effect_row(shard, &effect_rows::counts_key(shard))?;
-        Ok(counts.unwrap_or_default())
+        let rejected = self.effect_row(shard, &effect_rows::rejected_count_key(shard))?;
+        Ok(EffectCounts {
+            rejected: rejected.unwrap_or(0),
+            ..counts.unwrap_or_default()
+        })
     }
 
     /// [`Journal::effect_counts`] for async code.
@@ -99,6 +104,29 @@ impl Journal {
         limit: usize,
     ) -> Result<EffectPage, JournalError> {
         self.read(move |journal| journal.effects(&range, limit, |_| false))
+            .await
+    }
+
+    /// The effect's rejection, if it is listed.
+    pub async fn fetch_rejection(
+        &self,
+        shard: ShardId,
+        id: &EffectId,
+    ) -> Result<Option<Rejection>, JournalError> {
+        let key = effect_rows::rejected_key(shard, id);
+        let row = self.read(move |it| it.effect_row::<(EffectId, Rejection)>(shard, &key));
+        Ok(row.await?.map(|(_, rejection)| rejection))
+    }
+
+    /// Up to `limit` effects that are listed as rejected, from the index key `from` on. Each comes with its key.
+    pub async fn fetch_rejections(
+        &self,
+        shard: ShardId,
+        from: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Vec<u8>, (EffectId, Rejection))>, JournalError> {
+        let range = EffectRange::rejected(shard).starting_at(from);
+        self.read(move |it| it.effect_rows(&range, limit, effect_rows::open))
             .await
     }
 
@@ -128,46 +156,18 @@ impl Journal {
         limit: usize,
         skip: impl Fn(&EffectId) -> bool,
     ) -> Result<EffectPage, JournalError> {
-        let shared = &self.0.shared;
-        let shard = shared.readable(range.shard)?;
-        let mut page = EffectPage::default();
-        if range.from >= range.to {
-            return Ok(page);
-        }
-        let scan = Scan {
-            table: Table::Index,
-            from: &range.from,
-            to: &range.to,
-            within_stream: range.is_of_stream,
+        let id_of = |value: &[u8]| match range.is_of_stream {
+            true => effect_rows::open(value).map(|effect: PendingEffect| effect.id),
+            false => effect_rows::open(value),
         };
         // Collect the ids now and read the effects afterwards, because the disk may hold a lock during a
         // scan.
-        let mut rows: Vec<(Vec<u8>, EffectId)> = Vec::new();
-        let mut damage = None;
-        let scanned = shared.disk.scan(scan, &mut |key, value| {
-            if rows.len() >= limit {
-                page.has_more = true;
-                return ControlFlow::Break(());
-            }
-            let id = match range.is_of_stream {
-                true => effect_rows::open(value).map(|effect: PendingEffect| effect.id),
-                false => effect_rows::open(value),
-            };
-            match id {
-                Ok(id) => {
-                    rows.push((key.to_vec(), id));
-                    ControlFlow::Continue(())
-                }
-                Err(error) => {
-                    damage = Some(error);
-                    ControlFlow::Break(())
-                }
-            }
-        });
-        scanned.map_err(|error| shard.read_failed(WHAT, error))?;
-        if let Some(error) = damage {
-            return Err(shard.corrupt(WHAT, error));
-        }
+        let mut rows = self.effect_rows(range, limit.saturating_add(1), id_of)?;
+        let mut page = EffectPage {
+            has_more: rows.len() > limit,
+            ..EffectPage::default()
+        };
+        rows.truncate(limit);
         let mut bytes = 0;
         for (mut key, id) in rows {
             if bytes >= PAGE_BYTES {
@@ -185,6 +185,37 @@ impl Journal {
             page.next = Some(key);
         }
         Ok(page)
+    }
+
+    /// The first `limit` keys of a range, each with what `open` makes of its value.
+    fn effect_rows<T>(
+        &self,
+        range: &EffectRange,
+        limit: usize,
+        open: impl Fn(&[u8]) -> Result<T, CodecError>,
+    ) -> Result<Vec<(Vec<u8>, T)>, JournalError> {
+        let shared = &self.0.shared;
+        let shard = shared.readable(range.shard)?;
+        if range.from >= range.to || limit == 0 {
+            return Ok(Vec::new());
+        }
+        let scan = Scan {
+            table: Table::Index,
+            from: &range.from,
+            to: &range.to,
+            within_stream: range.is_of_stream,
+        };
+        let mut rows = Vec::new();
+        let scanned = shared.disk.scan(scan, &mut |key, value| {
+            rows.push(open(value).map(|row| (key.to_vec(), row)));
+            match rows.len() < limit {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        });
+        scanned.map_err(|error| shard.read_failed(WHAT, error))?;
+        let rows: Result<Vec<_>, CodecError> = rows.into_iter().collect();
+        rows.map_err(|error| shard.corrupt(WHAT, error))
     }
 
     /// Visits all effects of a range, in its order.

@@ -165,6 +165,7 @@ fn assert_is_after_history(journal: &Journal) {
         timers: 2,
         parked: 1,
         paused: true,
+        rejected: 0,
     };
     assert_eq!(journal.effect_counts(1).unwrap(), counts);
 }

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::cron;
+use phalanx_actors::format::effects::rejections::Rejection;
 use phalanx_actors::format::effects::{self, Change, EffectId, PendingEffect, Update};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
@@ -63,6 +64,7 @@ impl<'a> EffectIndex<'a> {
                 },
                 Change::Update(Update::Unpark(id)) => self.park(&id, None)?,
                 Change::Update(Update::Pause(paused)) => self.counts.paused = paused,
+                Change::Update(Update::Rejected(id, rejection)) => self.list(id, rejection)?,
             }
         }
         Ok(())
@@ -174,6 +176,23 @@ impl<'a> EffectIndex<'a> {
             effect.parked = None;
         }
         self.add(&effect)
+    }
+
+    /// Sets or removes the entry of a rejected effect.
+    fn list(&mut self, id: EffectId, rejection: Option<Rejection>) -> Result<()> {
+        let key = effect_rows::rejected_key(self.shard, &id);
+        let count_key = effect_rows::rejected_count_key(self.shard);
+        let was_listed = self.get::<(EffectId, Rejection)>(&key)?.is_some();
+        let count = self.get::<u64>(&count_key)?.unwrap_or(0) + u64::from(rejection.is_some());
+        match count.saturating_sub(was_listed.into()) {
+            0 => self.delete(count_key),
+            count => self.put(count_key, &count)?,
+        }
+        match rejection {
+            Some(rejection) => self.put(key, &(id, rejection))?,
+            None => self.delete(key),
+        }
+        Ok(())
     }
 
     /// The keys of the rows that hold an effect's id.

@@ -40,7 +40,7 @@ export function checkEffects(module, source, effects) {
     if (transaction !== undefined) checkTransaction(module, transaction, command.body);
     else if (command) check(type, command);
     for (const reply of [done, rejected]) {
-      if (reply) check(source, reply.command, reply.field);
+      if (reply?.command) check(source, reply.command, reply.field);
     }
   }
 }
@@ -70,7 +70,7 @@ export function asWritten(effects) {
         ...(body !== "{}" && { body: JSON.parse(body) }),
         ...(command && commandOf({ command })),
         ...(done && { done: commandOf(done) }),
-        ...(rejected && { rejected: commandOf(rejected) }),
+        ...(rejected && { rejected: rejected.command ? commandOf(rejected) : "ignore" }),
       };
     }),
   );

@@ -57,7 +57,11 @@ export default {
     // It holds no secret, and its effects fail at those who do.
     payer: {
       justifications: { operator: 1_000_000 },
-      commands: { Touch: { schema: anything, decide: (_state, _body, { sequence }) => (sequence ? [] : [{ type: "Touched" }]) } },
+      rejections: ["refused"],
+      commands: {
+        Touch: { schema: anything, decide: (_state, _body, { sequence }) => (sequence ? [] : [{ type: "Touched" }]) },
+        Refuse: { internal: true, decide: () => ({ rejection: "refused" }) },
+      },
       events: {
         Touched: {
           evolve: (state) => state,
@@ -67,6 +71,7 @@ export default {
             { send: "vault", id: "acme:decide", command: "Touch", body: {} },
             { transaction: "Inspect", body: { kind: "vault", id: "acme:built" } },
             { transaction: "Inspect", body: { kind: "purse", id: "globex:transaction" } },
+            { send: "payer", id: "acme:payer", command: "Refuse" },
           ],
         },
       },

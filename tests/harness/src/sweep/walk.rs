@@ -14,8 +14,16 @@ use crate::probes::{Names, Operation, Probe, TICKET};
 use crate::wait;
 
 /// Parts of the ids of operations that remove failures or stop work, in the order in which these run: after all others.
-const DESTRUCTIVE: [&str; 8] = [
-    "reject", "skip", "discard", "rebuild", "Purge", "pause", "delete", "Node",
+const DESTRUCTIVE: [&str; 9] = [
+    "acknowledge",
+    "reject",
+    "skip",
+    "discard",
+    "rebuild",
+    "Purge",
+    "pause",
+    "delete",
+    "Node",
 ];
 
 /// A stream that stays open until the role has sent all its requests.

@@ -4,7 +4,7 @@ use crate::api::effects::EffectError;
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::calls;
-use crate::format::effects::{Action, Delivery, StoredEffect, cron};
+use crate::format::effects::{Action, Delivery, StoredEffect, cron, rejections};
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::variant::brief;
 use crate::modules::check_targets;
@@ -57,6 +57,9 @@ pub(super) fn checked_effects(
             calls::place(&mut effects, source, layout);
         }
         cron::mark_continuing(&mut effects);
+        if term.services().journal.accepted_format() < rejections::FORMAT {
+            rejections::unmark(&mut effects);
+        }
     }
     Ok(effects)
 }

@@ -52,6 +52,7 @@ impl Shard {
             traceparent: String::new(),
             depth: 1,
             parked: None,
+            resend: 0,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Pins the wire format of effect RPCs. JSON pins the variant and field names, which bincode omits.
 
+use harness::golden::Golden;
 use phalanx_actors::format::codec;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -94,4 +95,34 @@ fn replies_about_sagas_keep_their_bytes() {
     let bytes = b"\x02\x04\x05\x06\0\x01\x03a\0b\x02\x03\x04\x06\
         \x03c\0d\x01C\x02{}\0\0\0\0\0\x01c\x01p\x01t\x07\0\x01";
     pinned::<Stored>(events, bytes);
+}
+
+#[test]
+fn messages_about_rejected_effects_keep_their_bytes() {
+    fn written<T: Serialize + DeserializeOwned>(message: Value) -> Vec<u8> {
+        codec::to_bytes(&serde_json::from_value::<T>(message).unwrap()).unwrap()
+    }
+    let id = json!({"source": "a\0b", "sequence": 4, "number": 5});
+    let entry = json!({"id": id, "rejection": {"code": "c", "time_us": 1, "resend": 3}});
+    let page = json!({"effects": [entry], "next": [6], "count": 7});
+    let mut golden = Golden::version(12);
+    for (name, bytes) in [
+        (
+            "rejected.ask",
+            written::<Call>(json!({"Rejected": [[6], 7, ()]})),
+        ),
+        ("rejected.answer", written::<RejectedPage>(page)),
+        (
+            "acknowledge.ask",
+            written::<Call>(json!({"Acknowledge": [id, ()]})),
+        ),
+        ("resend.ask", written::<Call>(json!({"Resend": [id, ()]}))),
+        (
+            "resend.refusals",
+            written::<[NotResent; 3]>(json!(["NotListed", "Paused", "Purged"])),
+        ),
+    ] {
+        golden.check(&format!("effects.{name}"), &bytes);
+    }
+    golden.end();
 }

@@ -1,11 +1,12 @@
-//! Lists pending and parked effects, and lets operators retry, reject, discard and pause them.
+//! Lists effects, and lets operators retry, reject, discard and pause the open ones.
 
 use axum::extract::State;
 use http::{Uri, request};
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{EffectId, InvalidEffectId, PendingEffect};
-use phalanx_actors::format::lasting::Refusal;
+use phalanx_actors::format::lasting::{Outcome, Refusal};
 use phalanx_cluster::effects::client::{Listed, Listing, Resolution, Resolved};
+use phalanx_cluster::effects::rejected::{self, Rejected};
 use phalanx_cluster::effects::shown_reason;
 use serde::Serialize;
 use serde_json::json;
@@ -25,7 +26,8 @@ use crate::routes::operation::{Tag, any_object, integer, object, query, referenc
 use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let states = json!({"type": "string", "enum": ["pending", "parked"], "default": "pending"});
+    let states =
+        json!({"type": "string", "enum": ["pending", "parked", "rejected"], "default": "pending"});
     let paging = paging::parameters();
     let switch = |path, paused, id, summary| {
         Endpoint::post(path, move |app, query| set_paused(app, query, paused))
@@ -56,7 +58,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .problems(&[400, 503, 504, 507])
     };
-    vec![
+    let mut endpoints = vec![
         Endpoint::get("/v1/aggregates/{type}/{id}/effects", of_aggregate)
             .access(Permission::History, NodeRole::Gateway)
             .describe(
@@ -76,13 +78,13 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe(
                 "listEffects",
                 Tag::OPERATION,
-                "List the open effects of all aggregates",
+                "List the open or rejected effects of all aggregates",
             )
             .parameters([query("state", "Only effects in this state.", states)])
             .parameters(paging)
             .reply_schema(
                 200,
-                "The commands and timers that have not finished.",
+                "The commands and timers in that state.",
                 reference("EffectPage"),
             )
             .problems(&[400, 503]),
@@ -131,7 +133,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .reply_schema(200, "Its outcome.", reference("EffectOutcome"))
             .problems(&[400, 404, 409, 503, 504, 507]),
-    ]
+    ];
+    endpoints.extend(super::rejected::endpoints());
+    endpoints
 }
 
 #[derive(Serialize)]
@@ -145,7 +149,7 @@ struct Page<'a> {
     paused: Option<bool>,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Shown<'a> {
     id: String,
     state: &'static str,
@@ -167,6 +171,10 @@ struct Shown<'a> {
     time: Option<Timestamp>,
     correlationid: &'a str,
     reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rejection: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rejected_at: Option<Timestamp>,
 }
 
 /// `GET /v1/effects`.
@@ -175,16 +183,41 @@ async fn all(State(app): AppState, uri: Uri) -> Answered {
     let listing = match state.as_deref() {
         None | Some("pending") => Listing::Pending,
         Some("parked") => Listing::Parked,
-        Some(_) => return Err(Problem::query("state", "`state` must be pending or parked").into()),
+        Some("rejected") => return all_rejected(&app, cursor.as_deref(), limit.as_deref()).await,
+        Some(_) => {
+            let detail = "`state` must be pending, parked or rejected";
+            return Err(Problem::query("state", detail).into());
+        }
     };
     let listed = list(&app, &listing, cursor.as_deref(), limit.as_deref()).await?;
-    let counts = client(&app).counts().await.map_err(Problem::from)?;
-    let totals =
-        json!({"commands": counts.ready, "timers": counts.timers, "parked": counts.parked});
+    with_totals(&app, page(&app, &listed, true)).await
+}
+
+async fn all_rejected(app: &App, cursor: Option<&str>, limit: Option<&str>) -> Answered {
+    let Paging { cursor, limit } = Paging::read(app, cursor, limit)?;
+    let listed = rejected::list(client(app), cursor, limit).await;
+    let (effects, next) = listed.map_err(Problem::from)?;
+    let page = Page {
+        effects: effects.iter().map(show_rejected).collect(),
+        next_cursor: next.as_ref().map(paging::write_cursor),
+        totals: None,
+        paused: None,
+    };
+    with_totals(app, page).await
+}
+
+async fn with_totals(app: &App, page: Page<'_>) -> Answered {
+    let counts = client(app).counts().await.map_err(Problem::from)?;
+    let totals = json!({
+        "commands": counts.ready,
+        "timers": counts.timers,
+        "parked": counts.parked,
+        "rejected": counts.rejected,
+    });
     rendered(&Page {
         totals: Some(totals),
         paused: Some(counts.paused),
-        ..page(&app, &listed, true)
+        ..page
     })
 }
 
@@ -252,12 +285,17 @@ async fn reject(State(app): AppState, Segments([id]): Segments<1>, _: NoQuery) -
         Err(Resolved::NotParked) => return Err(not_parked("rejected").into()),
         Err(Resolved::NotFound | Resolved::Done) => return Err(not_found().into()),
     };
+    decided(&id, &outcome)
+}
+
+/// The answer `EffectOutcome`.
+pub(super) fn decided(id: &EffectId, outcome: &Outcome) -> Answered {
     let rejection = outcome.refusal.as_ref().map(Refusal::code);
     let state = rejection.map_or("done", |_| "rejected");
     rendered(&json!({"id": id.to_string(), "state": state, "rejection": rejection}))
 }
 
-fn effect_id(segment: &str) -> Result<EffectId, Problem> {
+pub(super) fn effect_id(segment: &str) -> Result<EffectId, Problem> {
     let id = decode(segment).ok_or(InvalidEffectId);
     let id = id.and_then(|id| id.parse::<EffectId>());
     id.map_err(|error| Problem::new(Code::EffectNotFound, error.to_string()))
@@ -323,5 +361,21 @@ fn show(effect: &PendingEffect, reason: Option<String>) -> Shown<'_> {
         time: time(effect.time_us),
         correlationid: &effect.correlation_id,
         reason,
+        rejection: None,
+        rejected_at: None,
+    }
+}
+
+fn show_rejected(listed: &Rejected) -> Shown<'_> {
+    let (id, rejection) = (&listed.id, &listed.rejection);
+    let effect = listed.effect.as_ref().map(|effect| show(effect, None));
+    Shown {
+        id: id.to_string(),
+        state: "rejected",
+        source: id.source.to_string(),
+        sequence_number: id.sequence,
+        rejection: Some(&rejection.code),
+        rejected_at: Timestamp::from_microsecond(rejection.time_us).ok(),
+        ..effect.unwrap_or_default()
     }
 }

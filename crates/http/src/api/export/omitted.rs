@@ -19,7 +19,7 @@ pub struct Omitted {
     pub claims: i64,
     /// Pending timers, including scheduled commands.
     pub timers: i64,
-    /// Commands that effects have yet to deliver.
+    /// Commands that effects have yet to deliver, or that are listed as rejected.
     pub commands: i64,
     /// Erased aggregates, whose ids become usable again after an import.
     pub erasures: i64,
@@ -133,6 +133,11 @@ impl OmittedCounter {
                 Change::Update(Update::Settle(id)) => {
                     let timer = self.pending.remove(&id).flatten();
                     timer.and_then(|name| self.timers.remove(&(id.source, name)))
+                }
+                Change::Update(Update::Rejected(id, None)) => Some(id),
+                Change::Update(Update::Rejected(id, Some(_))) => {
+                    self.pending.insert(id, None);
+                    None
                 }
                 Change::Update(_) => None,
             };

@@ -188,14 +188,14 @@ fn add_effects(components: &mut Components) {
     components.add("SchedulePage", object(&["schedules", "next_cursor"], page));
     let outcome = json!({
         "id": string(),
-        "state": described(one_of(&["rejected", "done"]), "`done` if the target had already accepted the command."),
+        "state": described(one_of(&["rejected", "done"]), "`done` if the target has accepted the command."),
         "rejection": described(nullable_string(), "The rejection code: `given-up`, or the target's own code if it \
-            had already rejected the command."),
+            has rejected the command."),
     });
     components.add("EffectOutcome", object(&["id", "state"], outcome));
     let effect = json!({
         "id": string(),
-        "state": one_of(&["pending", "parked"]),
+        "state": one_of(&["pending", "parked", "rejected"]),
         "source": described(string(), "The aggregate that caused the effect, as `type/id`."),
         "sequence_number": integer(),
         "target": string(),
@@ -208,6 +208,9 @@ fn add_effects(components: &mut Components) {
         "time": string(),
         "correlationid": string(),
         "reason": described(nullable_string(), "Why the effect is parked."),
+        "rejection": described(string(), "The code of a rejected effect. Once its source is purged, `target` and \
+            `command` are empty."),
+        "rejected_at": string(),
     });
     components.add(
         "Effect",

@@ -3,7 +3,7 @@
 import { ContractError } from "../../../runtime/json.js";
 import { transactionIn } from "../../../runtime/sends.js";
 import { violation } from "../module.js";
-import { nameOf } from "./journal.js";
+import { ERASED, nameOf } from "./journal.js";
 import { CROSS_PARTITION } from "./transactions.js";
 
 /** @typedef {import("./agenda.js").Cause} Cause */
@@ -11,6 +11,11 @@ import { CROSS_PARTITION } from "./transactions.js";
 /** @typedef {{output?: unknown, rejection?: string}} Delivered */
 
 export class Dispatcher {
+  /**
+   * The effects that a node would list as rejected.
+   * @type {{source: string, command: string, rejection: string}[]}
+   */
+  rejected = [];
   /**
    * The owner of each claimed value.
    * @type {Map<string, string>}
@@ -41,9 +46,20 @@ export class Dispatcher {
     const { output, rejection } = this.#apply(pending, cause);
     const [{ done, rejected }] = Object.values(action);
     const reply = rejection === undefined ? done : rejected;
-    if (!reply) return;
+    if (rejection !== undefined && !rejected) this.#list(pending, rejection);
+    if (!reply?.command) return;
     const body = { ...JSON.parse(reply.command.body), ...(reply.field && { [reply.field]: rejection ?? output }) };
     this.#send({ ...source, command: { name: reply.command.name, body: JSON.stringify(body) } }, cause);
+  }
+
+  /**
+   * As on a node, timers and erasures are not listed.
+   * @param {Pending} pending
+   * @param {string} rejection
+   */
+  #list({ source, action: { send, transaction, call, claim } }, rejection) {
+    const command = claim ? "Claim" : ((send ?? transaction)?.command ?? call)?.name;
+    if (command !== undefined && rejection !== ERASED.rejection?.code) this.rejected.push({ source: nameOf(source), command, rejection });
   }
 
   /**

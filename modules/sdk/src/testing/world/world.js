@@ -94,6 +94,11 @@ export class World {
     return [...this.#endpoints.get(endpoint).requests];
   }
 
+  rejectedEffects() {
+    this.#last?.checkExpected();
+    return [...this.#dispatcher.rejected];
+  }
+
   /**
    * @param {string} type
    * @param {string} id

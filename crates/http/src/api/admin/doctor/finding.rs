@@ -231,6 +231,11 @@ pub(super) const EFFECTS_PARKED: Kind = Kind(
     "`phalanx effects parked` shows why. Remove the cause, then run `phalanx effects retry --all`, or give the effects \
      up with `phalanx effects skip --all`. To have a saga compensate instead, run `phalanx effects reject ID`.",
 );
+pub(super) const EFFECTS_REJECTED: Kind = Kind(
+    "effects-rejected",
+    "`phalanx effects rejected` lists them. Remove the cause and run `phalanx effects resend ID`, or run `phalanx \
+     effects acknowledge ID`. Then give the effect a `rejected` reply, or say that its rejection is normal.",
+);
 pub(super) const ZONE_HOLDS_QUORUM: Kind = Kind(
     "zone-holds-quorum",
     "Spread the members evenly over at least three values of `node.zone`, and wait until the replicas have \

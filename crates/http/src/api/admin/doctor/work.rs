@@ -52,6 +52,13 @@ async fn of_effects(app: &App, within: Duration) -> Vec<Finding> {
     if counts.parked > 0 {
         findings.push(finding::EFFECTS_PARKED.found(format!("parked effects: {}", counts.parked)));
     }
+    if counts.rejected > 0 {
+        let detail = format!(
+            "rejected effects whose sender was not told: {}",
+            counts.rejected
+        );
+        findings.push(finding::EFFECTS_REJECTED.found(detail));
+    }
     findings
 }
 
