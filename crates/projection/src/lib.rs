@@ -52,7 +52,7 @@ pub use self::control::bulk_retry::RetryCursor;
 pub use self::control::letters::DeadLetter;
 pub use self::control::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
 pub use self::control::writer_election::Membership;
-pub use self::pipeline::retry::{Retried, RetryRecorder};
+pub use self::pipeline::retry::{ParkedEvent, Retried, RetryRecorder};
 pub use self::query::claims::{ClaimValues, MAX_CLAIM_ROWS};
 pub use self::query::handle::{
     StoreDirectory, StoreReport, ViewLocation, ViewReport, ViewRoute, ViewsHandle,
@@ -74,7 +74,7 @@ pub use self::query::views::{FoundRow, Freshness, Page, Pairs, Views};
 pub use self::state::changes::RowChanges;
 pub use self::state::coverage::Coverage;
 pub use self::state::error::{OperationError, StartError, StoreError, ViewError};
-pub use self::state::lag::Lag;
+pub use self::state::lag::{HeldBack, Lag};
 pub use self::state::metrics::show_store;
 pub use self::state::store_status::{StoreRole, StoreStatus};
 pub use self::store::postgres::check_tables as check_for_any_store;
@@ -336,6 +336,7 @@ impl Projections {
             streams: deps.streams,
             planning: tokio::sync::Mutex::default(),
             tracks_coverage: AtomicBool::new(false),
+            is_comparing: AtomicBool::new(false),
             max_group_rows: node.max_group_rows,
             far_behind_events: far_behind_events(node.rebuild_buffer_bytes),
             program,

@@ -38,6 +38,7 @@ mod quoted_errors;
 mod random;
 mod reads;
 mod refusals;
+mod rejected_effects;
 mod repeats;
 mod replay_limits;
 mod restored_effects;
@@ -57,6 +58,7 @@ mod transactions;
 mod unique_status;
 mod views;
 mod warnings;
+mod withheld;
 
 use std::fs;
 use std::path::PathBuf;

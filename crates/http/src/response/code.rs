@@ -228,6 +228,12 @@ codes! {
          limit of 100 subscriptions, the subscription has a sink and cannot be pulled, or the parked message \
          is being retried. `detail` says which."
         "GET /v1/subscriptions shows what exists. To change a definition, delete it and create it again.";
+    EventConflict "event-conflict" CONFLICT false NotApplied
+        "The event contradicts an earlier one"
+        "The inbox has handled an event with this id, but with other data. Or it has received the same signed \
+         body under another id, which may be a replay."
+        "Give each event its own id. If signed bodies can be equal, have the provider include a field that differs, \
+         such as a time.";
     SourceConflict "source-conflict" CONFLICT false NotApplied
         "The source cannot continue as requested"
         "The source is stopped, for example because the broker no longer has the next offset to read. Or the \
@@ -255,9 +261,9 @@ codes! {
         "Wait for it to finish. /v1/projections shows its progress.";
     SkipRefused "skip-refused" CONFLICT false NotApplied
         "The event cannot be skipped"
-        "The access policy takes callers' permissions from this view. Skipping the event could leave a revoked \
-         permission in force."
-        "Fix the view's handler, and retry the parked event.";
+        "The view's rows come from whole states, or the access policy takes callers' permissions from it, so that \
+         skipping the event could leave a revoked permission in force."
+        "Deploy a corrected view. A view of states also recovers when a command makes the state give a valid row.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
         "This change of the members is refused"
         "`rejection` says why. `id-taken`: another member has this id, or the member is known at another \
@@ -279,6 +285,10 @@ codes! {
         "The effect is not parked"
         "Only a parked effect can be rejected or skipped, because a pending one may already be in flight."
         "Wait for its outcome. `POST /v1/effects/pause` pauses all effects.";
+    EffectNotResendable "effect-not-resendable" CONFLICT false NotApplied
+        "The effect cannot be sent again"
+        "Effects are paused, or the aggregate that sent this one is purged, and its command with it."
+        "Resume effects, or acknowledge this one.";
     BackupRefused "backup-refused" CONFLICT false NotApplied
         "The backup point is refused"
         "`rejection` says why. `name-taken`: this timeline already has a point with this name, and points \
@@ -453,7 +463,8 @@ codes! {
         "The view has not caught up in time"
         "The view did not reach the requested position before the wait ended; `lag` says how far it is behind. \
          The cause may be a parked event of the same aggregate, at or before that position; `detail` then says so. \
-         This error is also returned if the answer may be older than `Phalanx-Max-Lag` allows."
+         This error is also returned if the answer may be older than `Phalanx-Max-Lag` allows. Without that \
+         header, a row, a report or CSV gets it if parked events may concern it, and is then not retryable."
         "Retry with the same position, wait longer with `wait=`, or read the aggregate itself with \
          `after=`. If the lag persists, check /v1/projections and /v1/projections/{name}/dead-letters.";
     TransferTimeout "transfer-timeout" GATEWAY_TIMEOUT true Unknown

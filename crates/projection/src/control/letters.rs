@@ -77,7 +77,10 @@ impl Views {
     ) -> Result<Vec<DeadLetter>, OperationError> {
         let build = self.readable(name)?;
         let letters = self.0.letters(&build, after, limit).await;
-        let letters = letters.map_err(|error| self.operation_error(error))?;
+        let mut letters = letters.map_err(|error| self.operation_error(error))?;
+        if !self.is_current(name) {
+            Box::pin(self.0.withhold_erased_reasons(&mut letters)).await;
+        }
         Ok(letters.into_iter().map(DeadLetter::from).collect())
     }
 
@@ -125,6 +128,8 @@ impl Views {
             Err(error @ ProjectorError::Unreachable { handled, .. }) => Ok(Retried {
                 resolved: false,
                 handled,
+                skipped: skip && handled > 0,
+                parked: None,
                 reason: Some(error.to_string()),
             }),
             Err(ProjectorError::Store(error)) => Err(match Arc::try_unwrap(error) {

@@ -47,6 +47,10 @@ pub(crate) struct Build {
     pub(crate) version: u32,
     /// The table schemas at creation.
     pub(crate) tables: Vec<Table>,
+    /// See [`Build::view`].
+    view: Option<Box<Table>>,
+    /// Replaces `view` once a deployment has announced the next definition.
+    next_view: OnceLock<Box<Table>>,
     /// The definition that wrote the rows; `None` if its code is no longer available.
     pub(crate) definition: Option<Arc<ProjectionDefinition>>,
     /// Whether this build differs from the view's current definition in its version or columns.
@@ -58,6 +62,8 @@ pub(crate) struct Build {
     pub(crate) handled: AtomicU64,
     /// The number of aggregates with a dead letter.
     pub(crate) letters: AtomicU64,
+    /// Changes with the dead letters that this node stores.
+    pub(crate) letters_sum: AtomicU64,
     pub(crate) too_new: TooNew,
     pub(crate) bounds: ReadBounds,
     pub(crate) sharing: Sharing,
@@ -99,6 +105,8 @@ pub(crate) struct ReadBounds {
     /// For each shard, the last purge that the build's rows reflect; see [`super::purges`]. It is loaded with the
     /// offsets, before the log is read.
     pub(crate) horizon: Mutex<Positions>,
+    /// How far this process has searched the log for erasures that the build has not reached.
+    pub(crate) searched: Box<tokio::sync::Mutex<Positions>>,
     /// See [`Build::read_while_paused`].
     while_paused: watch::Sender<Option<Positions>>,
 }
@@ -110,10 +118,23 @@ impl fmt::Debug for Build {
 }
 
 impl Build {
+    /// The first table as queries see it: a column is visible only if the view's current definition shows it too.
+    pub(crate) fn view(&self) -> Option<&Table> {
+        self.next_view.get().or(self.view.as_ref()).map(Box::as_ref)
+    }
+
+    /// Hides the columns that `next` does not show, before a deployment replaces this instance.
+    pub(crate) fn narrow_to(&self, next: &ProjectionDefinition) {
+        if let Some((own, next)) = self.view.as_ref().zip(next.tables.first()) {
+            self.next_view
+                .get_or_init(|| Box::new(own.narrowed_to(next)));
+        }
+    }
+
     /// Whether a change is visible to queries: it is in the first table, which holds the view's rows, and affects a
     /// visible column.
     pub(crate) fn shows(&self, change: &Change<'_>) -> bool {
-        let view = self.tables.first();
+        let view = self.view();
         change.table == 0 && view.is_some_and(|table| table.shows(change.columns))
     }
 
@@ -126,6 +147,8 @@ impl Build {
         attempts: u64,
     ) -> Self {
         let staged = stored.tables.pop_if(|it| it.name == STAGED_TABLE);
+        let views = stored.tables.first().zip(definition.tables.first());
+        let view = views.map(|(own, current)| Box::new(own.narrowed_to(current)));
         let is_former = !stored.is_filled_by(definition);
         let definition = if !is_former {
             Some(Arc::clone(definition))
@@ -140,12 +163,15 @@ impl Build {
             name: stored.name,
             version: stored.version,
             tables: stored.tables,
+            view,
+            next_view: OnceLock::new(),
             definition,
             is_former,
             changes: Arc::new(Changes::new(offsets.clone(), attempts)),
             shards: offsets.into_iter().map(Progress::new).collect(),
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
+            letters_sum: AtomicU64::new(0),
             too_new: TooNew::default(),
             bounds: ReadBounds::default(),
             sharing: Sharing::default(),
@@ -258,6 +284,11 @@ impl Build {
         // Check the total too. A node that has lost the writer lock updates only the total, so `too_new.letters` may
         // be stale.
         self.too_new.letters.load(Ordering::Relaxed) > 0 && self.letters.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether each row belongs to one aggregate.
+    pub(crate) fn has_scoped_rows(&self) -> bool {
+        self.tables.first().is_some_and(Table::is_scoped)
     }
 
     pub(crate) fn is_unknown(&self) -> bool {

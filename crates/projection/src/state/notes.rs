@@ -38,6 +38,10 @@ pub(crate) struct BuildNotes {
     pub(crate) is_frozen: bool,
     /// For a scoped view, the positions up to which the rows of purged aggregates have been deleted.
     pub(crate) erased: Positions,
+    /// For a scoped view, the positions up to which the rows of all erased aggregates have been deleted, whether they
+    /// are purged or not.
+    #[serde(skip_serializing_if = "Positions::is_empty")]
+    pub(crate) cleared: Positions,
     /// Identifies the view code that was active when these tables were created.
     pub(crate) first_code: Option<u64>,
     /// The version of the time zone database when these tables were created, such as `2026a`.
@@ -45,10 +49,21 @@ pub(crate) struct BuildNotes {
     pub(crate) zones: Option<String>,
     /// The number of [`Note::Forget`] changes applied so far, each of which records an erased aggregate.
     pub(crate) erasures: u64,
+    /// `None` unless another binary wrote rows that this one has not found equal to a replay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) comparison: Option<Comparison>,
     /// Sampled events, with digests of the rows that they produced. Stored separately, so that nodes which poll the
     /// other fields do not have to read it.
     #[serde(skip)]
     pub(crate) sample: Option<Arc<Sample>>,
+}
+
+/// What is known of rows that another binary wrote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Comparison {
+    Pending,
+    /// A replay gives other shared rows.
+    Differs,
 }
 
 /// The version of the functions that a module's view handlers can call. The default is this binary's.
@@ -89,12 +104,16 @@ pub(crate) enum Note {
     /// appears in a `Report`.
     Frozen,
     Erased(Position),
+    /// Raises `cleared`, and with it `erased`. A projector of a delegated shard never makes this note.
+    Cleared(Position),
     /// Replaces the sampled events. Ignored if the `erasures` count has changed since they were sampled, because they
     /// may then belong to an erased aggregate.
     Sample {
         sample: Arc<Sample>,
         erasures: u64,
     },
+    /// Only the store's writer compares rows, so this never appears in a `Report`.
+    Comparison(Option<Comparison>),
     /// Takes an erased aggregate out of the sample.
     Forget(StreamName),
     /// A standby cluster merged the shards' events by time. Only unscoped views merge shards, and they are never
@@ -118,10 +137,15 @@ impl BuildNotes {
             Note::NeedsRebuild => self.needs_rebuild = true,
             Note::Frozen => (self.is_frozen, self.needs_rebuild) = (true, true),
             Note::Erased(Position { shard, number }) => self.erased.raise(shard, number),
+            Note::Cleared(Position { shard, number }) => {
+                self.cleared.raise(shard, number);
+                self.erased.raise(shard, number);
+            }
             Note::Sample { sample, erasures } if erasures == self.erasures => {
                 self.sample = Some(sample)
             }
             Note::Sample { .. } => {}
+            Note::Comparison(comparison) => self.comparison = comparison,
             Note::Forget(stream) => {
                 self.erasures += 1;
                 if let Some(sample) = &mut self.sample

@@ -48,11 +48,11 @@ fn add_projections(components: &mut Components) {
     });
     let about = "One group of rows: its key values, and the results of `group[select]` by column.";
     components.add("Group", described(object(&["by"], group), about));
-    let age = "The age of the oldest unprocessed event. A disconnected node reports at least the time since it lost contact.";
+    let age = "The age of the oldest unprocessed event, in a view's response also of a parked one. A disconnected node reports at least the time since it lost contact.";
     let lag = json!({
-        "events": described(integer(), "Committed events that are not in the rows yet."),
+        "events": described(integer(), "An upper bound on the committed events that are not in the rows yet."),
         "seconds": described(number.clone(), age),
-        "dead_letters": described(integer(), "In a view's response: the number of aggregates whose newest events are missing from the rows."),
+        "dead_letters": described(integer(), "In a view's response: the number of aggregates whose parked events may concern the query."),
         "outdated": {"type": "boolean", "description": "In a view's response: whether a rebuild will replace the rows, usually because older code wrote them."},
     });
     components.add(
@@ -75,6 +75,8 @@ fn add_projections(components: &mut Components) {
         "whole": {"type": "boolean", "description": "Whether the view has caught up on this node."},
         "kept_rows": {"type": "boolean", "description": "Present while the view has rows that a deployment with \
             `keep_rows` did not rebuild."},
+        "skip_refusal": {"type": "string", "description": "Present if the view has parked events and cannot skip them. \
+            It says why, and what resolves them."},
         "aggregate_types": array(string()),
         "lag": reference("Lag"),
         "events_handled": count,
@@ -139,6 +141,8 @@ fn add_projections(components: &mut Components) {
         "node": node,
         "resolved": {"type": "boolean", "description": "Whether the parked event is gone."},
         "handled": count,
+        "skipped": {"type": "boolean", "description": "Whether the event was left out. A later one may be parked in its place."},
+        "parked": described(object(&["sequence_number"], json!({"sequence_number": count})), "The event that failed, and is now parked."),
         "reason": string(),
     });
     components.add("Retried", object(&["resolved", "handled"], retried));
@@ -147,6 +151,7 @@ fn add_projections(components: &mut Components) {
         "node": node,
         "attempted": described(count.clone(), "The number of parked events that this request tried to resolve."),
         "failed": described(count.clone(), "The number of parked events that this request failed to resolve."),
+        "skipped": described(count.clone(), "Events that were left out."),
         "handled": described(count, "Events that were applied."),
         "reason": described(nullable_string(), "The first failure's reason."),
         "next_cursor": described(nullable_string(), "Null when no parked events are left to attempt. Otherwise, send it as `cursor` to the same node."),
@@ -183,14 +188,14 @@ fn add_effects(components: &mut Components) {
     components.add("SchedulePage", object(&["schedules", "next_cursor"], page));
     let outcome = json!({
         "id": string(),
-        "state": described(one_of(&["rejected", "done"]), "`done` if the target had already accepted the command."),
+        "state": described(one_of(&["rejected", "done"]), "`done` if the target has accepted the command."),
         "rejection": described(nullable_string(), "The rejection code: `given-up`, or the target's own code if it \
-            had already rejected the command."),
+            has rejected the command."),
     });
     components.add("EffectOutcome", object(&["id", "state"], outcome));
     let effect = json!({
         "id": string(),
-        "state": one_of(&["pending", "parked"]),
+        "state": one_of(&["pending", "parked", "rejected"]),
         "source": described(string(), "The aggregate that caused the effect, as `type/id`."),
         "sequence_number": integer(),
         "target": string(),
@@ -203,6 +208,9 @@ fn add_effects(components: &mut Components) {
         "time": string(),
         "correlationid": string(),
         "reason": described(nullable_string(), "Why the effect is parked."),
+        "rejection": described(string(), "The code of a rejected effect. Once its source is purged, `target` and \
+            `command` are empty."),
+        "rejected_at": string(),
     });
     components.add(
         "Effect",

@@ -94,7 +94,7 @@ pub(super) fn unchecked_member() -> Finding {
     unchecked("a member", "it does not answer")
 }
 
-const UNCHECKED: Kind = Kind(
+pub(super) const UNCHECKED: Kind = Kind(
     "unchecked",
     "Retry once every member and store is running and up to date. `phalanx cluster status` shows members and \
      leaders.",
@@ -130,8 +130,8 @@ pub(super) const BACKUP_FAILING: Kind = Kind(
 );
 pub(super) const VIEW_KEEPS_ERASED_ROWS: Kind = Kind(
     "view-keeps-erased-rows",
-    "Make the view scoped, so that each row belongs to one aggregate, or add an `on_erased` handler (`onErased` in a \
-     module) for the aggregate type. Then run `phalanx purge`.",
+    "Make the view scoped, so that each row belongs to one aggregate, or add an `onErased` handler for the \
+     aggregate type. Then run `phalanx purge`.",
 );
 pub(super) const ERASURE_REFUSED: Kind = Kind(
     "erasure-refused",
@@ -169,6 +169,11 @@ pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "Start one of the members listed in the view store's `nodes` setting, so that it can host the store. \
      Alternatively, add a member that has the role `query` to that \
      setting.",
+);
+pub(super) const VIEW_DIFFERS: Kind = Kind(
+    "view-differs",
+    "Run `phalanx projections rebuild NAME`, with `--node` for each of these nodes. If the view's handlers have \
+     changed, raise its `VERSION` next time. If not, its rows depend on the order of concurrent events.",
 );
 pub(super) const VIEW_STOPPED: Kind = Kind(
     "view-stopped",
@@ -225,6 +230,11 @@ pub(super) const EFFECTS_PARKED: Kind = Kind(
     "effects-parked",
     "`phalanx effects parked` shows why. Remove the cause, then run `phalanx effects retry --all`, or give the effects \
      up with `phalanx effects skip --all`. To have a saga compensate instead, run `phalanx effects reject ID`.",
+);
+pub(super) const EFFECTS_REJECTED: Kind = Kind(
+    "effects-rejected",
+    "`phalanx effects rejected` lists them. Remove the cause and run `phalanx effects resend ID`, or run `phalanx \
+     effects acknowledge ID`. Then give the effect a `rejected` reply, or say that its rejection is normal.",
 );
 pub(super) const ZONE_HOLDS_QUORUM: Kind = Kind(
     "zone-holds-quorum",
