@@ -24,7 +24,6 @@ mod revision;
 mod rules;
 mod state;
 mod transactions;
-mod trial_presenter;
 
 pub(crate) use self::commands::trim;
 #[doc(hidden)]
@@ -35,12 +34,12 @@ pub use self::formers::Formers;
 pub(crate) use self::inboxes::InboxCode;
 pub(crate) use self::module::Code;
 pub use self::module::{Activation, InvalidModule, Module};
+#[doc(hidden)]
+pub use self::presentation::TrialPresenter;
 pub use self::replay::Replay;
 pub use self::request::{Script, ScriptCall, ScriptError};
 pub(crate) use self::revision::not_installed;
 pub use self::revision::{Conflict, Revision, Revisions, ViewVersion};
 pub(crate) use self::rules::Scripted;
 pub(crate) use self::transactions::TransactionCode;
-#[doc(hidden)]
-pub use self::trial_presenter::TrialPresenter;
 pub use crate::replay::rules::RuleError;
