@@ -213,7 +213,7 @@ fn a_module_that_does_not_load_or_has_the_wrong_form_is_refused_with_the_cause()
         ),
         (
             "t.commands.Add.schema.properties.amount = {$ref: 'other.json'};",
-            "other.json",
+            "local references",
         ),
         ("view.key = 'missing';", "missing"),
         ("view.indexes = [['missing']];", "missing"),

@@ -86,6 +86,7 @@ fn a_view_of_a_state_keeps_every_digit_of_its_numbers() {
     let site = billing(
         "sqlite",
         "m.aggregates.bill.events.Charged.evolve = (_, {amount}) => ({share: amount / 73, more: {z: [amount / 73], a: 1}});
+        m.aggregates.bill.initial = {share: 0, more: {}};
         m.views = {shares: {from: 'bill', key: 'id', columns: {id: 'text', share: 'float', more: 'json'}}};",
     );
     for amount in 2190..2230_i32 {

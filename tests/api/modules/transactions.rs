@@ -13,7 +13,7 @@ const SWEEP: &str = "/v1/transactions/Sweep";
 
 /// `Script` returns `body.result`, or else a rejection that echoes its states and context.
 const SCRIPT: &str = "export default {api: 3, transactions: {Script: {
-    schema: {type: 'object', properties: {from: {type: 'string'}}},
+    schema: {type: 'object', properties: {from: {type: 'string'}}, additionalProperties: true},
     rejections: {shown: {}, strict: {required: ['why']}},
     participants: body => body.all.map(it => ({type: it.split('/')[0], id: it.split('/')[1]})),
     decide: (states, body, context) => body.result ?? {rejection: 'shown', states, context, clock: Date.now()},

@@ -117,7 +117,7 @@ fn a_change_of_the_functions_warns_of_the_pass_and_of_sampled_duplicates() {
         ("/* the same */ key: (_, id) => id", false),
         ("", false),
     ] {
-        let told = warnings("tally", functions);
+        let told = warnings("tally?accept_loss=true", functions);
         assert_eq!(told.contains(PASS), has_pass, "{functions}: {told}");
         assert!(!told.contains("already share"), "{functions}: {told}");
     }
