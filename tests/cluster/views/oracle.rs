@@ -1,13 +1,15 @@
 //! After random operations on real nodes, all states and rows must equal a replay of the exported events under the
 //! active code, without the skipped dead letters. During the operations, each view answer must equal such a replay
-//! under one code version, over some prefix of each shard.
+//! under one code version, over some prefix of each shard, and its lag must count what it lacks.
 //!
 //! `PHALANX_ORACLE_SEEDS` (default 6) says how many seeds run, and `PHALANX_FIRST_SEED` (default 1) where they begin.
 //! The views are in two stores. Even seeds have `reports` in PostgreSQL, and every other one of them the default
 //! store too. A seed repeats the choices, but not the timing.
 
 mod fold;
+mod lag;
 mod operations;
+mod pauses;
 mod prefixes;
 mod reader;
 mod rules;
@@ -80,6 +82,7 @@ fn run(seed: u64, server: Option<Postgres>) {
             checked += 1;
             outdated += u64::from(answer.page["lag"]["outdated"] == true);
         }
+        lag::check_refusals(&mut run, &log);
     }
     measured(
         &format!("answers that the oracle checked during the operations of seed {seed}"),
@@ -114,13 +117,44 @@ fn check_answers(run: &mut Run, log: &[Charge], before: &Baseline) -> Vec<Answer
     let wrong = VIEWS
         .iter()
         .find_map(|it| prefixes.unexplained(it.name, &answers));
-    if let Some(Answer { view, node, page }) = wrong {
-        let (logs, done) = (run.cluster.logs(), &run.done);
-        panic!(
-            "{logs}\n{view} at node {node} after {done:?}: no version and no prefix give\n{page}"
-        );
+    if let Some(answer) = wrong {
+        fail(run, answer, "no version and no prefix give");
+    }
+    for view in &VIEWS {
+        let is_reached = |it: &Charge| it.position.1 <= prefixes.reached[&it.position.0];
+        let held = fold::held_back(view.name, log, &run.skips, is_reached);
+        for answer in answers.iter().filter(|it| it.view == view.name) {
+            if !lag::counts(answer, &held) {
+                fail(
+                    run,
+                    answer,
+                    "the lag does not count the held-back events of",
+                );
+            }
+            let Some(heard) = &answer.heard else {
+                continue;
+            };
+            if view.is_scoped && prefixes.has_erased_rows(answer) {
+                fail(run, answer, "an erased bill has rows in");
+            }
+            let promised = Prefixes {
+                reached: lag::promised(answer, log, heard),
+                ..prefixes.clone()
+            };
+            if (promised.unexplained(view.name, std::slice::from_ref(answer))).is_some() {
+                fail(run, answer, "no replay up to the stated lag gives");
+            }
+        }
     }
     answers
+}
+
+fn fail(run: &Run, answer: &Answer, why: &str) -> ! {
+    let Answer {
+        view, node, page, ..
+    } = answer;
+    let (logs, done) = (run.cluster.logs(), &run.done);
+    panic!("{logs}\n{view} at node {node} after {done:?}: {why}\n{page}");
 }
 
 fn wait_for_background_checks(run: &Run) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::rules::Rules;
@@ -53,6 +54,7 @@ pub(super) struct Charge {
     pub(super) position: (u64, u64),
     pub(super) person: String,
     pub(super) amount: i64,
+    pub(super) time: Timestamp,
 }
 
 pub(super) fn parse_position(text: &str) -> (u64, u64) {
@@ -78,6 +80,7 @@ pub(super) fn charges(export: &str) -> Vec<Charge> {
                 position: parse_position(&text(&event["position"])),
                 person: text(&event["data"]["person"]),
                 amount: event["data"]["amount"].as_i64().expect("an amount"),
+                time: text(&event["time"]).parse().expect("a time"),
             });
         }
     }
@@ -109,6 +112,22 @@ pub(super) fn rows(
     rows.extend(writes);
     rows.retain(|_, row| !row.is_null());
     (rows.into_values().collect(), fold.parked.len() as u64)
+}
+
+/// The charges among those `is_reached` that are parked in a view, or wait behind one that is.
+pub(super) fn held_back<'a>(
+    view: &'static str,
+    log: &'a [Charge],
+    skips: &Skips,
+    is_reached: impl Fn(&Charge) -> bool,
+) -> Vec<&'a Charge> {
+    let mut fold = Fold::new(view, skips, Rules::FIRST);
+    let is_held = |charge: &&Charge| {
+        fold.apply(charge, charge.amount);
+        fold.parked.contains(&charge.bill)
+    };
+    let reached = log.iter().filter(|it| is_reached(it));
+    reached.filter(is_held).collect()
 }
 
 /// The handler of one view under one version of the code.

@@ -12,6 +12,7 @@ use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::postgres::Postgres;
 use harness::{engines, load, views, wait};
+use jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -27,7 +28,7 @@ use crate::views::bills::{
 type Operation = (&'static str, fn(&mut Run));
 
 /// Each seed runs all of them, in an order of its own.
-pub(super) const OPERATIONS: [Operation; 16] = [
+pub(super) const OPERATIONS: [Operation; 19] = [
     ("edit twice", |run| {
         run.edit();
         run.write();
@@ -39,6 +40,11 @@ pub(super) const OPERATIONS: [Operation; 16] = [
         run.roll_back();
     }),
     ("edit while paused", Run::edit_while_paused),
+    ("write while paused", |run| run.while_paused(|_| ())),
+    ("erase while paused", |run| {
+        run.while_paused(|run| drop(run.erase()))
+    }),
+    ("hide a column while paused", Run::hide_while_paused),
     ("edit while engines die", |run| {
         run.kill_engines_during(Run::edit)
     }),
@@ -280,17 +286,12 @@ impl Run {
         };
         *factor = *factor % 5 + 1;
         let action = |name: &str| Request::new("POST", &format!("/v1/projections/{view}/{name}"));
-        for node in self.nodes() {
-            rows(&self.cluster, node, view);
-        }
-        for node in self.nodes() {
-            self.cluster.store_at(node, &action("pause"));
-        }
+        self.pause(&[view]);
         self.deploy(module);
         self.write();
         let read = Request::get(&reader::target(view));
         for node in self.nodes() {
-            let mut page = Value::Null;
+            let (mut page, asked) = (Value::Null, Timestamp::now());
             let is_outdated = wait::poll(SOON, || {
                 page = self.cluster.send(node, &read).json();
                 (page["lag"]["outdated"] == true).then_some(())
@@ -301,15 +302,21 @@ impl Run {
                 self.cluster.logs(),
                 self.done
             );
-            self.answers.push(Answer { view, node, page });
+            self.answers.push(Answer {
+                view,
+                node,
+                page,
+                asked,
+                heard: None,
+            });
         }
         // The old view build usually reaches these positions first.
         let after = views::present(&mut self.http()).join(",");
         let read = Request::get(&format!("{}&after={after}&wait=9s", reader::target(view)));
         for node in self.nodes() {
             self.cluster.store_at(node, &action("resume"));
-            let page = self.cluster.store_at(node, &read).json();
-            self.answers.push(Answer { view, node, page });
+            let answer = Answer::read(self, view, node, &read);
+            self.answers.push(answer);
         }
     }
 

@@ -13,6 +13,7 @@ use super::reader::{Answer, is_read};
 use super::rules::Rules;
 
 /// What the answers during one operation may come from.
+#[derive(Clone)]
 pub(super) struct Prefixes<'a> {
     /// Ordered by position. It lacks erased bills, so their rows are ignored.
     pub(super) log: &'a [Charge],
@@ -62,14 +63,20 @@ impl Prefixes<'_> {
         open.into_values().next()
     }
 
+    pub(super) fn has_erased_rows(&self, answer: &Answer) -> bool {
+        let mut rows = answer.page["rows"].as_array().expect("rows").iter();
+        rows.any(|row| self.is_erased(row))
+    }
+
+    fn is_erased(&self, row: &Value) -> bool {
+        let bill = row["id"].as_str().and_then(|id| id.split('/').next());
+        self.erased.contains(bill.expect("a key"))
+    }
+
     fn page_digest(&self, answer: &Answer) -> i64 {
         assert!(answer.page["next_cursor"].is_null(), "{}", answer.page);
-        let is_erased = |row: &Value| {
-            let bill = row["id"].as_str().and_then(|id| id.split('/').next());
-            self.erased.contains(bill.expect("a key"))
-        };
         let rows = answer.page["rows"].as_array().expect("rows").iter();
-        rows.filter(|row| !is_erased(row))
+        rows.filter(|row| !self.is_erased(row))
             .map(|row| row_digest(answer.view, row))
             .fold(0, i64::wrapping_add)
     }
@@ -137,6 +144,7 @@ fn only_one_code_over_a_prefix_of_each_shard_explains_an_answer() {
         position: (shard, number),
         person: "ada".to_owned(),
         amount,
+        time: jiff::Timestamp::UNIX_EPOCH,
     };
     let log = [
         charge(0, 2, 100),
@@ -161,6 +169,8 @@ fn only_one_code_over_a_prefix_of_each_shard_explains_an_answer() {
             view,
             node: 1,
             page: json!({"rows": rows}),
+            asked: jiff::Timestamp::UNIX_EPOCH,
+            heard: None,
         }];
         prefixes.unexplained(view, &answers).is_none()
     };

@@ -1,14 +1,17 @@
 //! Reads the views at all nodes while an operation and its rebuilds go on.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use harness::http::{Client, Request};
+use jiff::Timestamp;
 use serde_json::Value;
 
 use super::fold::VIEWS;
+use super::operations::Run;
 
 const READ_INTERVAL: Duration = Duration::from_millis(15);
 
@@ -29,6 +32,23 @@ pub(super) struct Answer {
     pub(super) view: &'static str,
     pub(super) node: u64,
     pub(super) page: Value,
+    pub(super) asked: Timestamp,
+    /// By shard, the positions that the node was known to have heard of, although its view may not have them.
+    pub(super) heard: Option<BTreeMap<u64, u64>>,
+}
+
+impl Answer {
+    /// Sends a request that must succeed.
+    pub(super) fn read(run: &Run, view: &'static str, node: u64, request: &Request) -> Self {
+        let asked = Timestamp::now();
+        Self {
+            view,
+            node,
+            page: run.cluster.store_at(node, request).json(),
+            asked,
+            heard: None,
+        }
+    }
 }
 
 /// Its thread ends when it is dropped.
@@ -51,12 +71,19 @@ impl Reader {
                     turn / VIEWS.len() % clients.len(),
                 );
                 let request = Request::get(&format!("{}{fresh}", target(view)));
+                let asked = Timestamp::now();
                 // The node or its store may be down.
                 if let Ok(response) = clients[at].try_send(&request)
                     && response.status == 200
                 {
                     let (node, page) = (at as u64 + 1, response.json());
-                    answers.push(Answer { view, node, page });
+                    answers.push(Answer {
+                        view,
+                        node,
+                        page,
+                        asked,
+                        heard: None,
+                    });
                 }
                 turn += 1;
             }
