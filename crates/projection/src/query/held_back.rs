@@ -14,7 +14,7 @@ use phalanx_base::timeline::events_between;
 
 use super::links::LinkGrants;
 use super::lookup_batcher::PendingLookup;
-use super::row_filter::{Predicate, any_of, upper_bound};
+use super::row_filter::{Keys, Predicate, any_of, upper_bound};
 use super::selection::Selection;
 use super::snapshot::Builds;
 use super::views::{Views, view_table};
@@ -25,13 +25,6 @@ use crate::store::database::Connection;
 use crate::store::dead_letters;
 use crate::store::fields::Fields;
 use crate::store::sql::placeholders;
-
-/// The keys that one filter accepts.
-#[derive(Debug, Default)]
-pub(super) struct Keys {
-    pub(super) values: Vec<Value>,
-    pub(super) prefixes: Vec<Value>,
-}
 
 /// The rows that a query may read. The default is all.
 #[derive(Debug, Default)]
@@ -59,7 +52,8 @@ impl Views {
                     keys: selection.key_filters(table.key_at()),
                     visible: selection.visible.as_ref(),
                 };
-                own = (self.held_back(connection.reborrow(), build, reached, reach)).await?;
+                own =
+                    Box::pin(self.held_back(connection.reborrow(), build, reached, reach)).await?;
             }
             let mut held = own;
             if linked.contains(&*build.name) {
@@ -68,7 +62,8 @@ impl Views {
                     keys: Vec::new(),
                     visible: visible.as_ref(),
                 };
-                held = (self.held_back(connection.reborrow(), build, reached, reach)).await?;
+                held =
+                    Box::pin(self.held_back(connection.reborrow(), build, reached, reach)).await?;
             }
             all = all.and(held);
         }
@@ -90,11 +85,11 @@ impl Views {
         }
         let named: Vec<&StreamName> = named.iter().collect();
         let parked = dead_letters::among(connection.reborrow(), build.id, &named, self.is_shared());
-        let parked = parked.await.map_err(|error| self.failed(error))?;
+        let parked = Box::pin(parked).await.map_err(|error| self.failed(error))?;
         let mut shared = HeldBack::default();
         if !table.is_scoped() {
             let all = Reach::default();
-            shared = (self.held_back(connection.reborrow(), build, reached, all)).await?;
+            shared = Box::pin(self.held_back(connection.reborrow(), build, reached, all)).await?;
         }
         let mut found = Vec::with_capacity(lookups.len());
         for PendingLookup { key, options, .. } in lookups {
@@ -109,7 +104,8 @@ impl Views {
                     }],
                     visible: visible.as_ref(),
                 };
-                held = (self.held_back(connection.reborrow(), build, reached, reach)).await?;
+                held =
+                    Box::pin(self.held_back(connection.reborrow(), build, reached, reach)).await?;
             }
             found.push((held, is_named));
         }

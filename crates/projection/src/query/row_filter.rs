@@ -10,7 +10,6 @@ use phalanx_actors::projection::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::held_back::Keys;
 use super::selection::{column_at, is_text, parse_value};
 use crate::state::build::{BuildId, stored_as};
 use crate::state::changes::{Noted, Visibility};
@@ -46,6 +45,13 @@ struct Condition {
     /// Each prefix with its exclusive upper bound. A range is equivalent to the prefix because SQLite and PostgreSQL
     /// both compare the text bytewise.
     ranges: Vec<(Value, Option<Value>)>,
+}
+
+/// The keys that one filter accepts.
+#[derive(Debug, Default)]
+pub(super) struct Keys {
+    pub(super) values: Vec<Value>,
+    pub(super) prefixes: Vec<Value>,
 }
 
 impl RowFilter {
