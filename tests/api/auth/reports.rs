@@ -359,14 +359,16 @@ fn a_sorted_download_has_each_row_once_while_rows_move() {
             ]]),
         );
     }
-    let query = format!("?sort=cents&page[fields]=next,note&after={after}");
-    let request = csv("root", &query).header("Connection", "close");
+    client::expect_success(http, &edges("root", &format!("/k0?after={after}")));
+    let request = csv("root", "?sort=cents&page[fields]=next,note").header("Connection", "close");
     let mut stream = TcpStream::connect(site.node.address).unwrap();
     stream.set_read_timeout(Some(SOON)).unwrap();
     stream
         .write_all(&request.to_bytes(site.node.address))
         .unwrap();
-    stream.read_exact(&mut [0; 12]).unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).unwrap();
+    assert_eq!(str::from_utf8(&status), Ok("HTTP/1.1 200"));
 
     let moved = put(
         http,
