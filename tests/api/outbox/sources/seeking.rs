@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::bus::Bus;
-use super::{Sources as _, plain, reading, unmappable};
+use super::{MODULE, Sources as _, plain, reading, unmappable};
 
 fn request(to: &str) -> Request {
     Request::post("/v1/sources/bank/seek", json!({"to": to}).to_string())
@@ -82,7 +82,10 @@ fn a_seek_applies_a_parked_message_that_a_retry_has_ignored() {
     let site = reading(&bus.source("plain"));
     bus.send([unmappable("a", 9)]);
     site.wait_parked(&["0-1"]);
-    site.deploy("export default {api: 3, inboxes: {plain: {id: () => 'any', map: () => []}}};");
+    site.deploy(&MODULE.replace(
+        "if (body.refuse)",
+        "if (body.cents) return [];\nif (body.refuse)",
+    ));
     site.cli(&["sources", "retry", "bank", "0-1"]).ok();
     site.deploy_fix();
     site.act("pause");

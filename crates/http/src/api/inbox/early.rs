@@ -21,10 +21,10 @@ pub(super) fn codes_of(app: &App, target: &StreamName) -> Vec<String> {
 pub(super) async fn is_early(
     app: &App,
     targets: &[StreamName],
-    code: &String,
+    code: &str,
 ) -> Result<bool, Box<Problem>> {
     for target in targets {
-        if codes_of(app, target).contains(code) {
+        if codes_of(app, target).iter().any(|it| it == code) {
             let (read, _) =
                 Box::pin(app.router.read_fresh(target, app.limits.answer_within())).await;
             if matches!(read.map_err(Problem::from)?, Answer::NotFound) {

@@ -169,11 +169,9 @@ impl Worker {
             let early = self.progress.lock().early();
             seen.retain(|key, _| early.contains_key(key));
             let mut current: BTreeMap<&StreamName, Option<u64>> = BTreeMap::new();
-            for target in early.values().flatten() {
-                if !current.contains_key(target) {
-                    current.insert(target, self.sequence_of(target).await);
-                    sleep(WATCH_PAUSE).await;
-                }
+            for target in early.values().flatten().collect::<BTreeSet<_>>() {
+                current.insert(target, self.sequence_of(target).await);
+                sleep(WATCH_PAUSE).await;
             }
             // A message that is being tried may have been decided before the event, and forgets its wake-up afterwards.
             let _retrying = self.retrying.lock().await;
