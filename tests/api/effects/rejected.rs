@@ -183,3 +183,23 @@ fn later_schedules_of_a_target_wait_behind_a_parked_one() {
     });
     assert_eq!(status, "done");
 }
+
+#[test]
+fn a_retry_fails_if_an_effect_is_parked_again() {
+    let fixture = shallow_bank();
+    let broken = include_str!("../modules/js/script.js").replace(
+        "decide: () => []",
+        "decide: () => { throw new Error('out of ink'); }",
+    );
+    let deploy =
+        Request::new("PUT", "/v1/modules/script").header("Content-Type", "text/javascript");
+    let effects =
+        json!({"effects": [{"send": "script", "id": "b", "command": "Ignore", "body": {}}]});
+    for request in [deploy.body(broken), command("script", "a", "Run", &effects)] {
+        harness::client::expect_success(&mut fixture.node.client(), &request);
+    }
+    parked(&fixture, 1);
+    for which in ["script:a:1:0", "--all"] {
+        effects_cli(&fixture, &["retry", which]).fails(1, "out of ink");
+    }
+}

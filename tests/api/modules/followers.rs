@@ -51,12 +51,15 @@ fn an_etag_or_a_watch_id_from_before_a_deployment_gets_the_new_state() {
         site.answer(&read.header("Phalanx-Justification", "operator"))
             .status
     };
-    assert_eq!(status_with("\"1\""), 304);
+    let diff =
+        Request::get("/v1/aggregates/tally/a/diff?from=1&to=1").header("If-None-Match", "\"1\"");
+    assert_eq!([status_with("\"1\""), site.answer(&diff).status], [304; 2]);
     site.deploy(
         "tally",
         &tally("tally", &format!("t.stateVersion = 2; {TIMES_100}")),
     );
     assert_eq!([status_with("\"1\""), status_with("*")], [200, 304]);
+    assert_eq!(site.answer(&diff).status, 200);
     let mut watch = Stream::open(
         site.setup.address,
         "/v1/aggregates/tally/a/watch",

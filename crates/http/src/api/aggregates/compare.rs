@@ -22,7 +22,9 @@ use super::{entity_tags, read_conditions, versioned};
 use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection, JsonText, NoQuery};
+use crate::api::positions::may_be_refolded;
 use crate::api::timeline;
+use crate::request::conditions::Tags;
 use crate::request::headers::{POSITION, ReadHeaders};
 use crate::request::query;
 use crate::request::timer::LazyTimer;
@@ -194,7 +196,9 @@ async fn diff(
     if before.sequence_number != from || after.sequence_number != to {
         return Err(not_reached(after.sequence_number).into());
     }
-    if is_unmodified(&headers, to)? {
+    // The ETag names only the events, and a deployment may have given them other states.
+    let is_any = matches!(headers.if_none_match, Some(Tags::Star));
+    if is_unmodified(&headers, to)? && (is_any || !Box::pin(may_be_refolded(&app, &after)).await) {
         return Ok(tagged(&app, &after, reply(StatusCode::NOT_MODIFIED, "")));
     }
     let named = events.last().map_or(from, |last| last.sequence_number);

@@ -74,6 +74,8 @@ export function path(parts, ...values) {
 export async function send(target, { method = "GET", body, headers = {}, signal } = {}) {
   const request = {
     method,
+    // The browser's cache would keep erased data, and states that a new binary computes differently.
+    cache: /** @type {const} */ ("no-store"),
     body: body === undefined ? null : stringify(body),
     headers: {
       // `phalanx dev` does not print the reads that have this header.
