@@ -132,11 +132,19 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
 
   // A sale that the view cannot turn into a row becomes a dead letter.
   await command("sale/broken", "Sell", { cents: 1 });
-  await until("a dead letter", async () => (await ask("GET", "/v1/views/sales?group[select]=count")).lag.dead_letters);
-  await open("views/sales?group[by]=shop");
-  await see("the view has parked the events of 1 aggregate");
-  await download();
-  await see("but may be incomplete");
+  await until("a dead letter", async () => (await ask("GET", "/v1/views/sales")).lag.dead_letters);
+  await tolerating([504], async () => {
+    await open("views/sales?group[by]=shop");
+    await see("The view has parked events, so its figures may be wrong.");
+    await lookAtChart("groups-withheld");
+    await press("Show them anyway");
+    await tableIs(MARKUP, 2, "south", 2, "west", 1);
+    await see("the view has parked the events of 1 aggregate");
+    await press("Download CSV");
+    await see(/parked/, page.locator(".toasts .bad"));
+  });
+  await open("views/sales?shop=south");
+  await see(/^Lag: 1 event/, card("Rows"));
 
   await see("Store reports");
   await follow("Views");

@@ -16,8 +16,9 @@ await until("two messages are parked", async () => (await ask("GET", "/v1/source
 await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerating, look }) => {
   await open("overview");
   await card("Health").getByRole("link", { name: "Parked messages of the source bank: 2" }).click();
-  await see("the amount is not a number", card("Parked messages"));
+  await see("the message cannot be read or mapped", card("Parked messages"));
   await see("up to date", card("Partitions"));
+  await see(/Blocked\s*1/, card("Status"));
   await look("source");
   await follow("Sources");
   await see("deposits (nats)", card("All sources"));
@@ -31,6 +32,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await ask("POST", "/v1/sources/bank/parked/0-1/retry");
   });
   await card("Parked messages").getByText("0-1", { exact: true }).waitFor({ state: "detached" });
+  await see(/Blocked\s*0/, card("Status"));
   await press("Skip");
   await confirm("Skip");
   await card("Parked messages").waitFor({ state: "detached" });

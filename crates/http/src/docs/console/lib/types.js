@@ -45,7 +45,7 @@
  * @typedef {{name: string, publication: string, sink: string | null, state: string, paused_reason: string | null, lag: Lag,
  *   parked: number, breaker: string, last_error: string | null, unavailable_shards: number[]}} Subscription
  * @typedef {{state: string, reason: string | null, lag: number | null}} SourceProgress
- * @typedef {SourceProgress & {name: string, kind: string, topic: string, inbox: string, node: number | null, parked: number,
+ * @typedef {SourceProgress & {name: string, kind: string, topic: string, inbox: string, node: number | null, parked: number, blocked?: number,
  *   partitions: (SourceProgress & {partition: number, offset: number, end: number | null, has_gap: boolean})[]}} Source
  * @typedef {{id: string, state: string, source: string, sequence_number: number, target: string, command: string,
  *   body: Json, timer: string | null, due: string | null, cron?: string, zone?: string, time: string | null, reason: string | null}} Effect

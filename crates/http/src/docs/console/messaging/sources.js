@@ -30,9 +30,9 @@ async function list() {
   /** @type {{sources: Source[]}} */
   const { sources } = await call("/v1/sources");
   if (!sources.length) return empty("No sources", ["Add ", h("code", {}, "[sources.NAME]"), " to every node's settings."]);
-  return table(["Name", "Topic or stream", "Inbox", "State", "Lag", "Parked"], sources.map((one) => [
+  return table(["Name", "Topic or stream", "Inbox", "State", "Lag", "Parked", "Blocked"], sources.map((one) => [
     h("a", { class: "id", href: href(["sources", one.name]) }, one.name), `${one.topic} (${one.kind})`, one.inbox,
-    stateBadge(one), lagText(one), alarm(one.parked)]));
+    stateBadge(one), lagText(one), alarm(one.parked), one.blocked ?? 0]));
 }
 
 /** @param {string} target @param {Source} source */
@@ -56,15 +56,15 @@ function parkedCard(target, parked) {
       try {
         await post(target + path`/parked/${id}/${verb}`);
       } catch (error) {
-        // Continue after a 409, which means that this message failed again, so that the later ones are still attempted.
-        if (!(error instanceof ApiError) || error.status !== 409) throw error;
-        failures.push(error.message);
+        // 409 means that this message failed again, and 404 that it has left the list by itself.
+        if (!(error instanceof ApiError) || ![404, 409].includes(error.status)) throw error;
+        if (error.status === 409) failures.push(error.message);
       }
     }
     if (failures.length) throw new Error(`${count(failures.length, "message")} stayed parked. ${failures[0]}`);
     return `${verb === "skip" ? "Skipped" : "Handled"} ${count(messages.length, "message")}.`;
   };
-  const text = "A skipped message cannot be retried later.";
+  const text = "A skipped message cannot be retried later. The messages that it blocks are then applied.";
   const rows = parked.slice(0, MAX_PARKED_ROWS).map((one) => [
     one.id, h("div", { class: "reason" }, one.reason), time(one.parked_at),
     h("div", { class: "actions end" }, action("Retry", attempt("retry", [one])),
@@ -88,7 +88,7 @@ async function details(name) {
   return [
     card("Status", controls(target, source),
       stats([["State", stateBadge(source)], [source.kind === "nats" ? "Stream" : "Topic", source.topic], ["Inbox", source.inbox],
-        ["Node", source.node ?? "none"], ["Lag", lagText(source)], ["Parked", alarm(source.parked)]]),
+        ["Node", source.node ?? "none"], ["Lag", lagText(source)], ["Parked", alarm(source.parked)], ["Blocked", source.blocked ?? 0]]),
       source.reason && notice("warn", source.reason)),
     parked.length > 0 && parkedCard(target, parked),
     partitions.length > 0 && card("Partitions", null, table(["Partition", "Next offset", "End", "Lag", "State", "Reason"], partitions)),

@@ -16,9 +16,6 @@ export function downloadButton(view, query, signal) {
       throw new Error("The download was interrupted, so nothing was saved.");
     });
     saveFile(`${view}.csv`, file);
-    if (/dead_letters=[1-9]/.test(response.headers.get("Phalanx-Lag") ?? "")) {
-      throw new Error(`${view}.csv was downloaded, but may be incomplete: the view failed to apply some events (see its parked events).`);
-    }
     return `${view}.csv is downloaded.`;
   });
 }

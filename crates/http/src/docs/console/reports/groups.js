@@ -19,6 +19,7 @@ import { bars, columns } from "./bars.js";
 const MAX_GROUPS = "1000";
 /** Refresh rarely, because each refresh reads all matching rows. */
 const REFRESH_MS = 60_000;
+const ANY_LAG = "876000h";
 const DAY_MS = 86_400_000;
 /** Each time bucket's typical duration. Its label is its start timestamp, truncated to `characters`. */
 const BUCKETS = new Map([
@@ -160,9 +161,21 @@ export function groupsOf(view, { query, signal }) {
   const { keys, measures } = groupingOf(query);
   const request = new URLSearchParams(query);
   if (!request.has("limit")) request.set("limit", MAX_GROUPS);
+  /** @type {Record<string, string>} */
+  const headers = {};
+  const offer = () => {
+    const button = h("button", { type: "button", class: "small" }, "Show them anyway");
+    button.onclick = () => {
+      headers["Phalanx-Max-Lag"] = ANY_LAG;
+      result.refresh();
+    };
+    return notice("warn", "The view has parked events, so its figures may be wrong. ", button);
+  };
   const result = live(signal, async () => {
-    /** @type {{groups: Group[], truncated: boolean, lag: Lag}} */
-    const found = await call(`${path`/v1/views/${view}`}?${request}`);
+    /** @type {{groups: Group[], truncated: boolean, lag: Lag} | null} */
+    const found = await call(`${path`/v1/views/${view}`}?${request}`, { headers }).catch((error) =>
+      (error.problem?.code === "view-behind" && error.problem.lag?.dead_letters ? null : Promise.reject(error)));
+    if (!found) return offer();
     const { groups } = found;
     const incomplete = parkedNotice(found.lag);
     if (!groups.length) return [incomplete, empty(query.has("group[having]") ? "No groups" : "No rows")];
