@@ -39,6 +39,7 @@ const FILES: &[(&str, &str)] = embed![
     "effects/causes.js",
     "effects/chain.js",
     "effects/effects.js",
+    "effects/rejected.js",
     "effects/sagas.js",
     "effects/schedules.js",
     "lib/api.js",

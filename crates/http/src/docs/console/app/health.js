@@ -36,6 +36,7 @@ function linkTo({ code, name, nodes }) {
   if (name && area === "view" && nodes.length && !nodes.includes(Number(session.node))) return href(["views", name, `node-${nodes[0]}`]);
   if (name) return href([area === "sink" ? "subscriptions" : `${area}s`, name]);
   if (code === "effects-parked") return href(["effects"], { state: "parked" });
+  if (code === "effects-rejected") return href(["effects"], { state: "rejected" });
   if (area === "call") return href(["effects"], { state: "calls" });
   return href([area === "effects" || area === "backup" ? area : "doctor"]);
 }

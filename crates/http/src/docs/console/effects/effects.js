@@ -1,5 +1,5 @@
-// The effects page: undelivered effects, timers, schedules and calls. Parked effects can be retried, rejected or
-// skipped.
+// The effects page: undelivered and rejected effects, timers, schedules and calls. Parked effects can be retried,
+// rejected or skipped.
 
 import { href, withQuery } from "../app/router.js";
 import { aggregateLink, may } from "../app/session.js";
@@ -12,6 +12,7 @@ import { rawButton } from "../lib/raw.js";
 import { identifier, inline } from "../lib/values.js";
 import { alarm, badge, card, due, empty, heading, pager, stats, table, tabs, time } from "../lib/widgets.js";
 import { callsCard } from "./calls.js";
+import { rejectedCard } from "./rejected.js";
 import { cancelButton, readSchedules, scheduleTable, targetOf } from "./schedules.js";
 
 /** @import { Effect, Effects, Page, Schedule } from "../lib/types.js" */
@@ -95,8 +96,9 @@ async function schedulesCard(paging, cursor) {
     schedules.length ? scheduleTable(schedules) : empty("Nothing is scheduled"), pages(cursor, next));
 }
 
-/** @param {"pending" | "parked"} state @param {Effects} page @param {string | null} cursor */
+/** @param {"pending" | "parked" | "rejected"} state @param {Effects} page @param {string | null} cursor */
 async function effectsCard(state, { effects, next_cursor: next, totals }, cursor) {
+  if (state === "rejected") return rejectedCard(effects, pages(cursor, next));
   const known = effects.some(scheduleIdOf) ? await readSchedules(`limit=${MAX_SCHEDULES}`).catch(() => null) : null;
   return card(state === "parked" ? "Parked effects" : "Pending effects and timers",
     [state === "parked" && totals.parked > 0 && buttonsForAll(), effects.length > 0 && rawButton("these effects", effects)],
@@ -106,12 +108,12 @@ async function effectsCard(state, { effects, next_cursor: next, totals }, cursor
 
 /** @param {Page} page */
 export function effectsView({ query, signal }) {
-  const offered = ["Pending", "Parked", "Scheduled", "Calls"].map((title) => ({ title, name: title.toLowerCase() }));
+  const offered = ["Pending", "Parked", "Rejected", "Scheduled", "Calls"].map((title) => ({ title, name: title.toLowerCase() }));
   const state = offered.find(({ name }) => name === query.get("state"))?.name ?? "pending";
   const cursor = query.get("cursor");
   const draw = async () => {
     const paging = `limit=${PAGE_SIZE}${cursor ? path`&cursor=${cursor}` : ""}`;
-    const listsEffects = state === "pending" || state === "parked";
+    const listsEffects = state === "pending" || state === "parked" || state === "rejected";
     /** @type {Effects} */
     const page = await call(listsEffects ? `/v1/effects?state=${state}&${paging}` : "/v1/effects?limit=1");
     const { totals, paused } = page;
@@ -121,7 +123,8 @@ export function effectsView({ query, signal }) {
         paused
           ? action("Resume", () => post("/v1/effects/resume").then(() => "Effects are running."))
           : action("Pause", () => post("/v1/effects/pause").then(() => "Effects are paused."), { ask }),
-        stats([["State", paused ? badge("warn", "paused") : badge("good", "running")], ["Commands", totals.commands], ["Timers", totals.timers], ["Parked", alarm(totals.parked)]])),
+        stats([["State", paused ? badge("warn", "paused") : badge("good", "running")], ["Commands", totals.commands], ["Timers", totals.timers],
+          ["Parked", alarm(totals.parked)], ["Rejected", alarm(totals.rejected)]])),
       tabs(offered.map(({ title, name }) => [title, href(["effects"], { state: name === "pending" ? null : name }), name === state])),
       await (listsEffects ? effectsCard(state, page, cursor) : state === "calls" ? callsCard() : schedulesCard(paging, cursor)),
     ];

@@ -48,9 +48,10 @@
  * @typedef {SourceProgress & {name: string, kind: string, topic: string, inbox: string, node: number | null, parked: number, blocked?: number,
  *   partitions: (SourceProgress & {partition: number, offset: number, end: number | null, has_gap: boolean})[]}} Source
  * @typedef {{id: string, state: string, source: string, sequence_number: number, target: string, command: string,
- *   body: Json, timer: string | null, due: string | null, cron?: string, zone?: string, time: string | null, reason: string | null}} Effect
+ *   body: Json, timer: string | null, due: string | null, cron?: string, zone?: string, time: string | null, reason: string | null,
+ *   rejection?: string, rejected_at?: string}} Effect
  * @typedef {{effects: Effect[], next_cursor: string | null}} EffectPage
- * @typedef {EffectPage & {totals: {commands: number, timers: number, parked: number}, paused: boolean}} Effects
+ * @typedef {EffectPage & {totals: {commands: number, timers: number, parked: number, rejected: number}, paused: boolean}} Effects
  * @typedef {{schedule_id: string, due: string, aggregate_type: string, aggregate_id: string, command: string, body: Json,
  *   principal: string | null, parked: boolean}} Schedule
  * @typedef {{schedules: Schedule[], next_cursor: string | null}} Schedules
