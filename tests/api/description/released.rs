@@ -69,6 +69,8 @@ fn the_document_keeps_every_released_operation_and_schema() {
     // The changelog has the upgrade steps.
     breaks.retain(|it| !it.ends_with("/checkpoints/schema/default: false became true"));
     breaks.retain(|it| !it.ends_with(r#"/total/type: "integer" became ["integer","null"]"#));
+    // It is only ever a reply, so its new field `blocked` asks nothing of a client.
+    breaks.retain(|it| !it.starts_with("/components/schemas/SourceStatus/required: "));
     assert!(breaks.is_empty(), "{breaks:#?}");
 }
 

@@ -182,6 +182,7 @@ const schema = {type: 'object'};
 export default {api: 3,
     aggregates: {charge: {
         initial: {cents: 0},
+        justifications: {operator: 1000},
         rejections: ['too-much'],
         commands: {
             Record: {schema, decide: (state, data) => [{type: 'Changed', data}]},
