@@ -483,8 +483,12 @@ impl Seed {
                 return None;
             }
             // The lag may not include the newest records yet, but the offsets must be true at any time.
-            if offsets != audited && is_clear(&status) {
-                self.audit(&offsets);
+            if offsets != audited {
+                match is_clear(&status) {
+                    true => self.audit(&offsets),
+                    // Kafka may have written a transaction's marker since the last reading.
+                    false => self.read_back(),
+                }
                 audited.clone_from(&offsets);
             }
             let ends = self.partitions.iter().map(|it| it.end);
