@@ -1,6 +1,7 @@
 //! The API that domain code uses: aggregates, effects, upcasters, projections, names and requests.
 
 pub(crate) mod aggregate;
+pub(crate) mod constraints;
 pub mod effects;
 pub mod evolution;
 pub mod inbox;

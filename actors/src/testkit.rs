@@ -26,6 +26,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::api::aggregate::{Aggregate, Context};
+use crate::api::constraints::Constraints;
 use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::schema_of;
 use crate::api::per_type;
@@ -170,7 +171,7 @@ impl<A: Aggregate> Given<A> {
     /// Decides one command, applies its events, and collects its effects.
     ///
     /// # Panics
-    /// When an event or an effect could not be stored.
+    /// When an event or an effect could not be stored, or the new state violates its schema.
     #[must_use]
     #[track_caller]
     pub fn when(mut self, command: A::Command) -> Outcome<A> {
@@ -207,7 +208,11 @@ impl<A: Aggregate> Given<A> {
         };
         let events = A::decide(&self.state, command, &context)?;
         let mut effects = Effects::<A>::new(&context);
+        let before = self.state.clone();
         for event in &events {
+            let violation = Constraints::of::<A::Event>().check(event).err();
+            let error = violation.map(|it| it.to_string());
+            assert_eq!(error, None, "an event cannot be stored: {event:?}");
             let error = finite::check(event).err().map(|it| it.to_string());
             assert_eq!(error, None, "an event cannot be stored: {event:?}");
             assert_eq!(
@@ -218,6 +223,9 @@ impl<A: Aggregate> Given<A> {
             self.fold(event);
             effects.collect(reactors, &self.state, event);
         }
+        let checked = Constraints::of::<A::State>().check_change(&before, &self.state);
+        let error = checked.err().map(|it| it.to_string());
+        assert_eq!(error, None, "the new state is invalid: {:?}", self.state);
         if !events.is_empty() {
             // Called only as a check: it panics if a `UNIQUE` function fails, where a node would fail the command.
             self.unique_values();

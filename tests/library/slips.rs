@@ -233,14 +233,16 @@ fn a_build_that_forgets_a_type_with_events_does_not_start() {
 }
 
 #[test]
-fn the_examples_keep_overflow_checks_in_optimised_builds() {
+fn the_examples_keep_overflow_checks_and_assertions_in_optimised_builds() {
     for manifest in [
         include_str!("../../examples/guest-list/Cargo.toml"),
         include_str!("../../examples/conduit/Cargo.toml"),
     ] {
         let manifest: toml_edit::DocumentMut = manifest.parse().unwrap();
-        let release = manifest["profile"].get("release");
-        let checks = release.and_then(|it| it.get("overflow-checks")?.as_bool());
-        assert_eq!(checks, Some(true));
+        let release = &manifest["profile"]["release"];
+        for key in ["overflow-checks", "debug-assertions"] {
+            assert_eq!(release[key].as_bool(), Some(true));
+            assert_eq!(release["package"]["*"][key].as_bool(), Some(false));
+        }
     }
 }

@@ -169,14 +169,12 @@ fn a_forwarded_violation_is_refused() {
 }
 
 #[test]
-fn an_effect_is_not_checked() {
+fn an_effect_is_checked_when_it_is_made() {
     let node = TestNode::start(validating());
     let restock = node.command("cart", "a", "Restock", r#"{"cart": "b"}"#);
-    assert_eq!(restock.send().status, 201);
-    assert_eq!(
-        wait::until("the effect", SOON, || quantity(&node, "b")),
-        5000
-    );
+    let problem = restock.send().json();
+    assert_eq!(problem["status"], 500, "{problem}");
+    assert_eq!(problem["outcome"], "not_applied", "{problem}");
 }
 
 #[test]

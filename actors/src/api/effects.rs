@@ -15,6 +15,7 @@ pub(crate) mod transactions;
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -27,15 +28,22 @@ pub use self::calls::{
 use self::claims::{Claim, ClaimCommand};
 pub use self::guard::{Guard, GuardError};
 use super::aggregate::{Aggregate, Context};
+use super::constraints::{Constraints, Violation};
 use super::evolution::is_in_schema;
 use super::names::{InvalidId, StreamName};
 use super::per_type;
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
 use crate::format::finite;
-use crate::format::variant::{self, skipped};
+use crate::format::variant::{self, exact, skipped};
 
 /// The maximum length of a timer's name, in bytes.
 pub const MAX_TIMER_NAME_BYTES: usize = 200;
+
+/// The due times that were probably meant in another unit, or as a delay: those in 1970. 0 means "at once".
+const DOUBTFUL_DUE_US: Range<i64> = 1..31_000_000_000_000;
+
+/// In 2001. A test's clock starts in 1970, where small times are right.
+const REAL_CLOCK_FROM_S: i64 = 1_000_000_000;
 
 /// Collects the effects of the events of one command.
 ///
@@ -71,6 +79,14 @@ pub(crate) enum EffectError {
         "`erase` sets a timer, but the timers of an erased aggregate never fire; remove the timer"
     )]
     TimerAfterErasure,
+    #[error(
+        "the timer `{0}` is set to a time in 1970, so it is due at once; check its unit, and add a delay to `effects.now()`"
+    )]
+    DoubtfulTime(String),
+    #[error("a command for `{0}` {1}")]
+    Violation(&'static str, Violation),
+    #[error("the reply `{command}` has no field `{field}` that can receive the effect's outcome")]
+    ReplyField { command: String, field: String },
     #[error("the cron timer `{expression}` is invalid: {source}")]
     Cron {
         expression: String,
@@ -132,7 +148,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
     where
         T::Command: Serialize,
     {
-        self.deliver(delivery::<T>(id, &command))
+        self.deliver(valid_delivery::<T>(id, &command))
     }
 
     /// Sends this aggregate a command at `at`. If the shard has no leader then, the command is sent as soon as it has
@@ -145,7 +161,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
             let due_us = due_us(at);
             Ok(Delivery {
                 timer: Some(Timer { name, due_us }),
-                ..delivery::<A>(self.aggregate_id, &command)?
+                ..valid_delivery::<A>(self.aggregate_id, &command)?
             })
         });
         self.deliver(delivery);
@@ -180,7 +196,14 @@ impl<'a, A: Aggregate> Effects<'a, A> {
     }
 
     fn deliver(&mut self, delivery: Result<Delivery, EffectError>) -> Replies<'_, 'a, A> {
-        self.push(delivery.map(|delivery| Action::Deliver(Box::new(delivery))));
+        // The runtime's own types set timers to the times that clients ask for.
+        let doubts = self.now.as_second() >= REAL_CLOCK_FROM_S && !A::TYPE.starts_with('_');
+        self.push(delivery.and_then(|delivery| match &delivery.timer {
+            Some(timer) if doubts && DOUBTFUL_DUE_US.contains(&timer.due_us) => {
+                Err(EffectError::DoubtfulTime(timer.name.clone()))
+            }
+            _ => Ok(Action::Deliver(Box::new(delivery))),
+        }));
         Replies {
             effects: self,
             are_public: false,
@@ -329,7 +352,12 @@ where
         fill: Fill,
         slot: fn(&mut Delivery) -> &mut Option<Reply>,
     ) -> Self {
-        let reply = json_command::<A>(command).and_then(|command| checked::<A>(command, fill));
+        let json = match fill {
+            Fill::Nothing => check_schema::<A>(command).and_then(|()| json_command::<A>(command)),
+            // The field that is filled in holds a placeholder, which need not fit the schema.
+            _ => json_command::<A>(command),
+        };
+        let reply = json.and_then(|command| checked::<A>(command, fill));
         self.set(reply, slot)
     }
 }
@@ -377,6 +405,23 @@ where
     ))
 }
 
+/// A [`delivery`] whose command fits its schema. Nothing checks that once the effect is stored.
+fn valid_delivery<T: Aggregate>(id: &str, command: &T::Command) -> Result<Delivery, EffectError>
+where
+    T::Command: Serialize,
+{
+    check_schema::<T>(command)?;
+    delivery::<T>(id, command)
+}
+
+fn check_schema<T: Aggregate>(command: &T::Command) -> Result<(), EffectError>
+where
+    T::Command: Serialize,
+{
+    let checked = Constraints::of::<T::Command>().check(command);
+    checked.map_err(|violation| EffectError::Violation(T::TYPE, violation))
+}
+
 fn target(target_type: &'static str, id: &str) -> Result<StreamName, EffectError> {
     StreamName::new(target_type, id).map_err(|_| EffectError::Id { target_type })
 }
@@ -406,19 +451,20 @@ where
 /// Builds the reply, checking that it parses once its field is filled in.
 fn checked<A: Aggregate>(command: JsonCommand, fill: Fill) -> Result<Reply, EffectError> {
     let reply = Reply { command, fill };
-    if reply.fill != Fill::Nothing {
+    if let Fill::Code(field) | Fill::Outcome(field) = &reply.fill {
         let shown = |value| parse::<A>(&reply.filled(value)).map(|parsed| format!("{parsed:?}"));
         if shown("a")? == shown("b")? {
-            return Err(unreadable::<A>(
-                "the reply command does not have the field that was named to receive the effect's outcome",
-            ));
+            return Err(EffectError::ReplyField {
+                command: reply.command.name.clone(),
+                field: field.clone(),
+            });
         }
     }
     Ok(reply)
 }
 
 pub(crate) fn parse<T: Aggregate>(command: &JsonCommand) -> Result<T::Command, EffectError> {
-    variant::parse_variant(&command.name, command.body.as_bytes())
+    exact::parse_command(&command.name, command.body.as_bytes())
         .map_err(|mismatch| unreadable::<T>(format!("`{}`: {}", command.name, mismatch.detail)))
 }
 

@@ -81,11 +81,16 @@ impl Hasher {
         self.budget_bytes = self.last_bytes;
     }
 
+    /// Whether the budget covers the next record's state.
+    pub(crate) fn is_due(&self) -> bool {
+        self.budget_bytes.saturating_add(BYTES_PER_RECORD) >= self.last_bytes
+    }
+
     /// Hashes `state`, the result of the next record. Returns `None` if the accumulated budget does not yet cover
     /// a hash, or if encoding fails.
     pub(crate) fn next(&mut self, rules: &dyn Rules, state: &DynState) -> Option<StateHash> {
-        self.budget_bytes = self.budget_bytes.saturating_add(BYTES_PER_RECORD);
-        if self.budget_bytes < self.last_bytes {
+        if !self.is_due() {
+            self.budget_bytes += BYTES_PER_RECORD;
             return None;
         }
         self.budget_bytes = 0;

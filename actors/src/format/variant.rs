@@ -4,6 +4,7 @@
 //! Because serde provides all of this, domain types can be plain enums without a Phalanx macro.
 
 mod aliases;
+pub(crate) mod exact;
 pub(crate) mod json_text;
 mod nulls;
 pub mod skipped;

@@ -144,7 +144,7 @@ async fn an_invalid_effect_stores_nothing_and_leaves_the_state_as_it_was() {
     let mistakes = [
         ("invalid id", "the id of the target `tally` is invalid"),
         ("unknown type", "the target type `seat` is not registered"),
-        ("unknown field", "does not have the field"),
+        ("unknown field", "has no field"),
         ("unnamed timer", "the name of a timer"),
         ("too many", "3 effects; effects.max_per_command allows 2"),
     ];

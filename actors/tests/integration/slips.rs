@@ -1,5 +1,7 @@
 //! Slips in an aggregate's code have the same outcome in the test kit and on a node.
 
+mod values;
+
 use std::collections::{HashMap, HashSet};
 use std::fmt::{self, Debug};
 use std::marker::PhantomData;

@@ -11,7 +11,7 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
-use super::{EffectError, Effects, delivery};
+use super::{EffectError, Effects, valid_delivery};
 use crate::api::aggregate::Aggregate;
 use crate::format::effects::cron::Cron;
 use crate::format::effects::{Delivery, Timer};
@@ -55,7 +55,7 @@ impl<A: Aggregate> Effects<'_, A> {
         A::Command: Serialize,
     {
         let timer = self.timer_name(name).and_then(|name| {
-            let delivery = delivery::<A>(self.aggregate_id, &command)?;
+            let delivery = valid_delivery::<A>(self.aggregate_id, &command)?;
             Cron { expression, zone }.timer(name, self.now, delivery)
         });
         self.deliver(timer);

@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use super::{EffectError, Effects, Replies, due_us, target};
 use crate::api::aggregate::Aggregate;
+use crate::api::constraints::Constraints;
 use crate::api::transaction::Transaction;
 use crate::format::effects::cron::Cron;
 use crate::format::effects::transactions::command_name;
@@ -63,6 +64,11 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         &self,
         transaction: &T,
     ) -> Result<Delivery, EffectError> {
+        let checked = Constraints::of::<T>().check(transaction);
+        checked.map_err(|violation| EffectError::Transaction {
+            name: T::NAME.to_owned(),
+            reason: format!("the body {violation}"),
+        })?;
         let source = target(A::TYPE, self.aggregate_id)?;
         Ok(Delivery::new(source, json_transaction(transaction)?))
     }

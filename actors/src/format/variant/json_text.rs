@@ -48,6 +48,15 @@ pub(crate) fn with_integers(text: &[u8]) -> Option<Vec<u8>> {
     (out != text).then_some(out)
 }
 
+/// Whether `serde_json` reads a number in `text` as another float than the nearest.
+pub(super) fn has_misread_float(text: &[u8]) -> bool {
+    let mut scanner = Scanner(text);
+    let tokens = std::iter::from_fn(|| scanner.token());
+    let numbers = tokens.filter(|token| matches!(token, [b'-' | b'0'..=b'9', ..]));
+    let mut numbers = numbers.filter_map(|token| str::from_utf8(token).ok());
+    numbers.any(|number| serde_json::from_str::<f64>(number).ok() != number.parse::<f64>().ok())
+}
+
 /// Removes the white space between the tokens of `text`, which must be valid JSON.
 pub(crate) fn compact(text: &[u8]) -> Vec<u8> {
     let mut scanner = Scanner(text);

@@ -18,6 +18,20 @@ use crate::format::shape::unread::{self, Unread};
 #[error("`{0}` has a field that serde does not write or read, as with #[serde(skip)]")]
 pub struct SkippedField(&'static str);
 
+/// Why a command or transaction does not read back from its JSON.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+pub enum CopyError {
+    /// serde skips a field.
+    #[error(transparent)]
+    Skipped(#[from] SkippedField),
+    /// The copy of a value of this type has fewer fields.
+    #[error(
+        "`{0}` loses a field when it is read, as with `Some(None)`, or an untagged enum of which an earlier variant \
+         fits too; give each case a variant that serde can tell apart"
+    )]
+    Lost(&'static str),
+}
+
 /// Checks that no struct within `T` has a skipped field, as far as its size shows.
 pub(crate) fn check_type<T: DeserializeOwned + 'static>() -> Result<(), SkippedField> {
     let first = trace::cached::<T>().skipping.first();
@@ -50,23 +64,35 @@ fn has_unwritten_field(schema: &Value) -> bool {
 /// Checks that `copy`, which was read from the JSON of a command or transaction, has lost no field.
 ///
 /// # Errors
-/// Names the type that has the skipped field.
-pub fn check_copy<T>(value: &T, copy: &T) -> Result<(), SkippedField>
+/// Names the type that loses the field.
+pub fn check_copy<T>(value: &T, copy: &T) -> Result<(), CopyError>
 where
     T: Debug + DeserializeOwned + Serialize + 'static,
 {
     let variant = super::identify(value).map(|(index, _)| index);
     let mut skipping = trace::cached::<T>().skipping.iter();
     if let Some((_, name)) = skipping.find(|(within, _)| *within == variant) {
-        return Err(SkippedField(name));
+        return Err(SkippedField(name).into());
     }
     if debug_eq(value, copy) {
         return Ok(());
     }
-    // A difference that shows in the JSON is no loss: reading may normalise a value, or round a float.
     let [json, again] = [value, copy].map(|it| serde_json::to_value(it).unwrap_or_default());
-    match debug_eq(&json, &again) || unread::in_value::<T>(&json, Unread::Any).is_some() {
-        true => Err(SkippedField(type_name::<T>())),
+    if debug_eq(&json, &again) || unread::in_value::<T>(&json, Unread::Any).is_some() {
+        return Err(SkippedField(type_name::<T>()).into());
+    }
+    // Any other difference is no loss: reading may normalise a value, or round a float.
+    match field_count(&again) < field_count(&json) {
+        true => Err(CopyError::Lost(type_name::<T>())),
         false => Ok(()),
+    }
+}
+
+/// The number of object members at any depth.
+fn field_count(json: &Value) -> usize {
+    match json {
+        Value::Object(members) => members.values().map(|it| 1 + field_count(it)).sum(),
+        Value::Array(items) => items.iter().map(field_count).sum(),
+        _ => 0,
     }
 }

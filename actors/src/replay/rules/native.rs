@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 
 use super::{DynEvent, DynState, RuleError, Rules, decode_each};
 use crate::api::aggregate::Aggregate;
+use crate::api::constraints::Constraints;
 use crate::api::effects::Reactor;
 use crate::api::evolution::{self, EventSchema, Upcast};
 use crate::api::presentation::Presenter;
@@ -27,6 +28,8 @@ pub(crate) struct Native<A: Aggregate> {
     /// The reactors, which declare the effects of new events. Set only for actors that decide commands.
     pub(crate) reactors: Option<Arc<Vec<Reactor<A>>>>,
     pub(crate) presenter: Option<Presenter<A::State>>,
+    pub(crate) event_constraints: &'static Constraints,
+    pub(crate) state_constraints: &'static Constraints,
 }
 
 impl<A: Aggregate> Native<A> {
@@ -35,6 +38,8 @@ impl<A: Aggregate> Native<A> {
             schema: evolution::schema_of::<A>(),
             reactors: None,
             presenter: A::present(),
+            event_constraints: Constraints::of::<A::Event>(),
+            state_constraints: Constraints::of::<A::State>(),
         }
     }
 

@@ -16,12 +16,12 @@ use crate::api::effects::{EffectError, Effects, Guard, GuardError};
 use crate::api::names::hash_name;
 use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
-use crate::api::transaction::members::{AnyCommand, rejected};
+use crate::api::transaction::members::{AnyCommand, internal, rejected};
 use crate::api::unique::{Values, values_of};
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
 use crate::format::shape::unread::{self, Unread};
-use crate::format::variant;
+use crate::format::variant::{self, exact};
 use crate::modules::{Code, Converter, Revisions};
 use crate::replay::fold;
 use crate::replay::ports::BoxFuture;
@@ -139,6 +139,16 @@ pub(crate) trait Decider: Rules {
     /// Folds a decision's events into the state and collects their effects. The events stay applied even on an error.
     fn apply(&self, state: &mut DynState, decision: Decision, context: &Context<'_>) -> Declared;
 
+    /// Whether [`Self::check_state`] can fail. A module checks its states while it decides.
+    fn checks_states(&self) -> bool {
+        false
+    }
+
+    /// Checks that a command has not made the state violate its schema, or one that JSON cannot hold.
+    fn check_state(&self, _before: &DynState, _after: &DynState) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Runs the type's `erase` function. Returns the effects that it declares, or its reason for refusing.
     fn erase(&self, state: &DynState, context: &Context<'_>)
     -> Result<Declared, Cow<'static, str>>;
@@ -189,7 +199,7 @@ impl<A: Aggregate> Decider for Native<A> {
     }
 
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
-        let command: A::Command = fold::guarded(|| Ok(variant::parse_variant(name, body)))
+        let command: A::Command = fold::guarded(|| Ok(exact::parse_command(name, body)))
             .map_err(|reason| Failure::new(FailureKind::Internal, reason))?
             .map_err(malformed)?;
         Ok(Box::new(command))
@@ -214,6 +224,14 @@ impl<A: Aggregate> Decider for Native<A> {
             Ok(answer) => Refused::Answer(Box::new(answer)),
             Err(error) => Refused::Broken(RuleError::new(error)),
         })?;
+        for (index, event) in events.iter().enumerate() {
+            self.event_constraints.check(event).map_err(|violation| {
+                Refused::Answer(Box::new(Answer::Failed(Failure {
+                    pointer: Some(format!("/events/{index}")),
+                    ..internal(format!("an event of {} {violation}", A::TYPE))
+                })))
+            })?;
+        }
         Ok(Decision {
             events: events.into_iter().map(DynEvent::new).collect(),
             outcome: Box::new(()),
@@ -231,6 +249,18 @@ impl<A: Aggregate> Decider for Native<A> {
             effects.collect(reactors, state, event);
         }
         effects.finish()
+    }
+
+    fn checks_states(&self) -> bool {
+        self.state_constraints.restrict_states()
+    }
+
+    fn check_state(&self, before: &DynState, after: &DynState) -> Result<(), Failure> {
+        let checked = (self.state_constraints).check_change::<A::State>(before.get(), after.get());
+        checked.map_err(|violation| Failure {
+            pointer: Some("/events".to_owned()),
+            ..internal(format!("the new state of {} {violation}", A::TYPE))
+        })
     }
 
     fn erase(

@@ -1,31 +1,23 @@
-//! Validates client commands against their JSON Schemas. No other module uses the `boon` crate.
+//! Validates client commands against their JSON Schemas.
 
 mod fields;
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::fmt;
-use std::net::IpAddr;
 
-use boon::{Compiler, ErrorKind, Format, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::fields::Fields;
 use super::{TypeRegistry, variants};
 use crate::api::aggregate::Aggregate;
+use crate::api::constraints::validator::Validator;
 use crate::api::transaction::Transaction;
 use crate::format::shape::trace;
 use crate::format::variant::{self, Mismatch, brief};
 
 /// A placeholder URL for the command schema; never fetched.
 const URL: &str = "phalanx:///commands";
-
-/// The non-standard format of `#[schemars(ip)]`.
-const IP: Format = Format {
-    name: "ip",
-    func: check_ip,
-};
 
 /// A command's schema cannot be enforced.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -49,15 +41,14 @@ pub(crate) enum Sender {
 
 /// The compiled schemas of one type's commands.
 pub(crate) struct CommandSchemas {
-    schemas: Schemas,
-    by_name: BTreeMap<String, SchemaIndex>,
+    validator: Validator,
     /// For a Rust type: its declared fields, and each command's schema.
     declared: Option<(Fields, BTreeMap<String, Value>)>,
 }
 
 impl fmt::Debug for CommandSchemas {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.by_name.keys()).finish()
+        self.validator.fmt(f)
     }
 }
 
@@ -115,10 +106,11 @@ impl CommandSchemas {
     fn declaring<T: DeserializeOwned + 'static>(
         mut self,
         document: Value,
-        commands: BTreeMap<String, Value>,
+        mut commands: BTreeMap<String, Value>,
     ) -> Self {
         let aliases = trace::cached::<T>().shape.aliases();
-        self.declared = Some((Fields { document, aliases }, commands));
+        let fields = Fields::new(document, commands.values_mut(), aliases);
+        self.declared = Some((fields, commands));
         self
     }
 
@@ -141,34 +133,18 @@ impl CommandSchemas {
         documents: Vec<(String, Value)>,
         names: Vec<(String, String)>,
     ) -> Result<Self, SchemaError> {
-        let error = |reason| SchemaError {
+        let validator = Validator::compile(documents, names).map_err(|error| SchemaError {
             aggregate_type,
-            reason,
-        };
-        let mut compiler = Compiler::new();
-        // Replace the default loader, which would read files for a `$ref`, with one that loads nothing.
-        compiler.use_loader(Box::new(SchemeUrlLoader::new()));
-        compiler.enable_format_assertions();
-        compiler.register_format(IP);
-        for (address, document) in documents {
-            let added = compiler.add_resource(&address, document);
-            added.map_err(|reason| error(format!("{reason:#}")))?;
-        }
-        let (mut schemas, mut by_name) = (Schemas::new(), BTreeMap::new());
-        for (name, address) in names {
-            let compiled = compiler.compile(&address, &mut schemas);
-            let index = compiled.map_err(|reason| error(format!("{reason:#}")))?;
-            by_name.insert(name, index);
-        }
+            reason: format!("{error:#}"),
+        })?;
         Ok(Self {
-            schemas,
-            by_name,
+            validator,
             declared: None,
         })
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.by_name.contains_key(name)
+        self.validator.has(name)
     }
 
     /// Validates the body of a Rust command, if it has a schema.
@@ -180,99 +156,27 @@ impl CommandSchemas {
         };
         let mut body = variant::parse_object(body)?;
         match fields.conform(schema, &mut body) {
-            Some(path) if sender == Sender::Client => Err(unknown_field(&path)),
+            Some(path) if sender == Sender::Client => Err(unknown_field(&path, fields)),
             _ => self.check_value(name, &body),
         }
     }
 
     pub(crate) fn check_value(&self, name: &str, body: &Value) -> Result<(), Mismatch> {
-        let Some(index) = self.by_name.get(name) else {
-            return Ok(());
-        };
-        let error = self.schemas.validate(body, *index).err();
-        let Some(error) = error.and_then(without_rounding) else {
-            return Ok(());
-        };
-        let cause = root_cause(&error);
-        Err(Mismatch {
-            pointer: brief(cause.instance_location.to_string()),
-            detail: brief(format!("the schema is violated: {}", cause.kind)),
-        })
+        self.validator.check(name, body)
     }
 }
 
-fn unknown_field(path: &[String]) -> Mismatch {
+fn unknown_field(path: &[String], fields: &Fields) -> Mismatch {
     let step = |name: &String| format!("/{}", name.replace('~', "~0").replace('/', "~1"));
     let field = path.last().map_or("", String::as_str);
+    let hint = match fields.has_untagged_enum() {
+        true => "; an untagged enum has only the fields of its first variant that fits",
+        false => "",
+    };
     Mismatch {
         pointer: brief(path.iter().map(step).collect()),
-        detail: brief(format!("unknown field `{field}`")),
+        detail: brief(format!("unknown field `{field}`{hint}")),
     }
-}
-
-/// Removes `multipleOf` violations caused by floating-point rounding. The `boon` validator requires an integer
-/// quotient, but 19.99 / 0.01 is not exactly 1999. Its check cannot be overridden, so its errors are filtered instead.
-fn without_rounding<'s, 'v>(mut error: ValidationError<'s, 'v>) -> Option<ValidationError<'s, 'v>> {
-    let count = error.causes.len();
-    error.causes = error
-        .causes
-        .into_iter()
-        .filter_map(without_rounding)
-        .collect();
-    let passed = count - error.causes.len();
-    let is_valid = match &error.kind {
-        ErrorKind::MultipleOf { got, want } => {
-            let numbers = got.as_f64().zip(want.as_f64());
-            numbers.is_some_and(|(value, step)| is_rounded_multiple(value, step))
-        }
-        ErrorKind::AnyOf | ErrorKind::Contains => passed > 0,
-        ErrorKind::OneOf(None) => passed == 1,
-        ErrorKind::Group
-        | ErrorKind::Schema { .. }
-        | ErrorKind::Reference { .. }
-        | ErrorKind::AllOf => passed > 0 && passed == count,
-        _ => false,
-    };
-    (!is_valid).then_some(error)
-}
-
-/// Whether `value` is a multiple of `step`, allowing for rounding. `value`, `step` and their quotient may each be off
-/// by half an epsilon. An integer `step` gets no tolerance.
-fn is_rounded_multiple(value: f64, step: f64) -> bool {
-    let quotient = (value / step).abs();
-    step.fract() > 0.0 && (quotient - quotient.round()).abs() <= 2.0 * f64::EPSILON * quotient
-}
-
-/// Picks the nested violation to report. If every alternative of an `anyOf` or `oneOf` failed, prefers a violated
-/// constraint (such as a minimum) to a structural mismatch (such as a wrong type), and then the deepest location.
-fn root_cause<'e, 's, 'v>(error: &'e ValidationError<'s, 'v>) -> &'e ValidationError<'s, 'v> {
-    let mut causes = error.causes.iter().map(root_cause);
-    let cause = match error.kind {
-        ErrorKind::AnyOf | ErrorKind::OneOf(None) => causes.max_by_key(|cause| {
-            let is_of_form = matches!(
-                cause.kind,
-                ErrorKind::Type { .. }
-                    | ErrorKind::Const { .. }
-                    | ErrorKind::Enum { .. }
-                    | ErrorKind::Required { .. }
-                    | ErrorKind::AdditionalProperties { .. }
-            );
-            (!is_of_form, cause.instance_location.tokens.len())
-        }),
-        ErrorKind::Group
-        | ErrorKind::Schema { .. }
-        | ErrorKind::Reference { .. }
-        | ErrorKind::AllOf => causes.next(),
-        _ => None,
-    };
-    cause.unwrap_or(error)
-}
-
-fn check_ip(value: &Value) -> Result<(), Box<dyn Error>> {
-    if let Some(text) = value.as_str() {
-        text.parse::<IpAddr>()?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

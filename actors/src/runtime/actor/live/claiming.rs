@@ -30,8 +30,14 @@ impl Live {
         decision: Decision,
         context: &Context<'_>,
     ) -> Result<Declared, Failure> {
+        // The check costs as much as the state is large, so it shares the budget of the state's hash.
+        let is_checked = self.rules.checks_states() && self.hasher.is_due();
+        let before = is_checked.then(|| self.folded.state.clone());
         let (declared, change) =
             unique::apply(&*self.rules, &mut self.folded.state, decision, context)?;
+        if let Some(before) = before {
+            self.rules.check_state(&before, &self.folded.state)?;
+        }
         match (&mut self.unique_change, change) {
             // In a transaction, only the final state's unique values count.
             (Some(earlier), Some(later)) => earlier.after = later.after,

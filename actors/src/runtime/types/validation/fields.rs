@@ -3,16 +3,45 @@
 
 use serde_json::{Map, Value};
 
+use crate::api::constraints::validator::Validator;
+
 type Schema = Map<String, Value>;
+
+/// The keyword that gives a variant of an untagged enum its name in [`Fields::untagged`].
+const VARIANT: &str = "x-phalanx-variant";
 
 /// A schema document, and the aliases of its type, which schemas omit.
 pub(super) struct Fields {
-    pub(super) document: Value,
+    document: Value,
     /// All names of each field or variant that has several.
-    pub(super) aliases: Vec<&'static [String]>,
+    aliases: Vec<&'static [String]>,
+    /// The schemas of the variants of untagged enums.
+    untagged: Option<Validator>,
 }
 
 impl Fields {
+    /// `schemas` are those that will be passed to [`Self::conform`].
+    pub(super) fn new<'s>(
+        mut document: Value,
+        schemas: impl Iterator<Item = &'s mut Value>,
+        aliases: Vec<&'static [String]>,
+    ) -> Self {
+        let mut variants = Vec::new();
+        name_untagged_variants(&mut document, &mut variants);
+        for schema in schemas {
+            name_untagged_variants(schema, &mut variants);
+        }
+        Self {
+            untagged: Validator::of_parts(document.clone(), variants),
+            document,
+            aliases,
+        }
+    }
+
+    pub(super) fn has_untagged_enum(&self) -> bool {
+        self.untagged.is_some()
+    }
+
     /// Makes `body` use only the names that `schema` declares: replaces aliases, and removes other fields. Returns the
     /// path of the first field that it removed.
     pub(super) fn conform(&self, schema: &Value, body: &mut Value) -> Option<Vec<String>> {
@@ -102,7 +131,8 @@ impl Fields {
                         self.document.pointer(pointer).unwrap_or(&Value::Bool(true)),
                     )
                 }
-                ("allOf" | "anyOf" | "oneOf", Value::Array(nested)) => nested,
+                ("anyOf", Value::Array(nested)) => self.variants_read(nested, value),
+                ("allOf" | "oneOf", Value::Array(nested)) => nested.as_slice(),
                 ("type" | "enum" | "const", _) => {
                     is_typed = true;
                     continue;
@@ -117,12 +147,44 @@ impl Fields {
         !is_typed && (allows_any || !is_combined)
     }
 
+    /// serde reads an untagged enum as its first variant that fits, and ignores the fields of the others. If none fits,
+    /// all count, so that the validator names the violation.
+    fn variants_read<'s>(&self, variants: &'s [Value], value: &Value) -> &'s [Value] {
+        let fits = |variant: &&Value| {
+            let schema = self.untagged.as_ref().zip(variant[VARIANT].as_str());
+            schema.is_some_and(|(untagged, name)| untagged.check(name, value).is_ok())
+        };
+        let first = variants.iter().find(fits);
+        first.map_or(variants, std::slice::from_ref)
+    }
+
     /// If `name` is not declared but is an alias of a name that is, returns that name.
     fn primary_name(&self, name: &str, is_declared: impl Fn(&str) -> bool) -> Option<&'static str> {
         let groups = self.aliases.iter().copied();
         let names = groups.filter(|names| names.iter().any(|it| it == name));
         let primary = names.flatten().find(|it| is_declared(it))?;
         (!is_declared(name)).then_some(primary)
+    }
+}
+
+/// Marks each variant of an untagged enum within `schema` with a name, and adds it to `named`.
+fn name_untagged_variants(schema: &mut Value, named: &mut Vec<(String, Value)>) {
+    // An `Option` is an `anyOf` too.
+    let is_choice =
+        |variants: &&mut Vec<Value>| variants.iter().filter(|it| it["type"] != "null").count() > 1;
+    let variants = schema.get_mut("anyOf").and_then(Value::as_array_mut);
+    for variant in variants.filter(is_choice).into_iter().flatten() {
+        if variant.is_object() {
+            let name = named.len().to_string();
+            named.push((name.clone(), variant.clone()));
+            variant[VARIANT] = name.into();
+        }
+    }
+    let descend = |nested| name_untagged_variants(nested, named);
+    match schema {
+        Value::Object(members) => members.values_mut().for_each(descend),
+        Value::Array(items) => items.iter_mut().for_each(descend),
+        _ => {}
     }
 }
 
