@@ -90,7 +90,10 @@ async fn a_program_does_not_start_until_its_shared_rows_say_what_an_erasure_does
     settings.http.listen = "127.0.0.1:0".parse().unwrap();
     settings.cluster.listen = "127.0.0.1:0".parse().unwrap();
     let program = Node::builder().aggregate::<Cart>().projection::<Silent>();
-    let refusal = program.start(settings).await.unwrap_err().to_string();
+    let refusal = Box::pin(program.start(settings))
+        .await
+        .unwrap_err()
+        .to_string();
     for words in [
         "`silent`",
         "an erased `cart`",
