@@ -178,7 +178,7 @@ fn a_typescript_project_depends_on_a_copy_of_the_sdk_beside_the_program() {
     );
     assert_eq!(
         manifest["scripts"]["deploy"],
-        "phalanx deploy src/my_shop.ts"
+        "tsc && phalanx deploy src/my_shop.ts"
     );
     assert!(project.join("src/my_shop.ts").is_file());
     assert!(new("match").status.success(), "only Rust reserves it");

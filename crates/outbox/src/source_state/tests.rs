@@ -90,7 +90,12 @@ fn a_new_start_removes_the_old_keys() {
 #[test]
 fn stored_values_keep_their_bytes() {
     let mut source = after(1);
-    assert!(source.park(0, 0, Parking::default(), NOW));
+    let parking = Parking {
+        reason: "r".to_owned(),
+        awaits: Awaits::Event,
+        lanes: vec![Lane::ALL],
+    };
+    assert!(source.park(0, 0, parking, NOW));
     source.waiting.extend([(0, 1), (0, 3)]);
     let changes = source.changes("s", &Content::default()).into_iter();
     let lines: Vec<String> = changes
@@ -101,12 +106,22 @@ fn stored_values_keep_their_bytes() {
         r#"source-checkpoint/s/start {"number":0,"offsets":{"0":0},"positions":{}}"#,
         concat!(
             r#"source-parked/s/0-0 {"message":{"id":"0-0","partition":0,"offset":0,"reason":"r","#,
-            r#""parked_at":"1970-01-01T00:00:00Z"},"retried":null}"#,
+            r#""parked_at":"1970-01-01T00:00:00Z"},"awaits":"event","lanes":[[0,0,0,0]],"retried":null}"#,
         ),
         "source-waiting/s/0 [0,[1,3]]",
         r#"source/s {"topic":null,"identity":null,"paused":null,"truncated":null,"timeline":null}"#,
     ];
     assert_eq!(lines, expected);
+}
+
+#[test]
+fn an_entry_of_an_earlier_release_waits_for_an_operator() {
+    let stored = concat!(
+        r#"{"message":{"id":"0-0","partition":0,"offset":0,"reason":"r","#,
+        r#""parked_at":"1970-01-01T00:00:00Z"},"retried":null}"#,
+    );
+    let entry: ParkedEntry = serde_json::from_str(stored).unwrap();
+    assert_eq!((entry.awaits, entry.lanes), (Awaits::Operator, vec![]));
 }
 
 #[test]
