@@ -98,7 +98,7 @@ fn a_view_of_a_state_keeps_every_digit_of_its_numbers() {
         );
         let page = site.answer(&Request::get(&target)).text();
         assert!(
-            page.contains(&format!(r#"{{"a":1,"z":[{share}]}}"#)),
+            page.contains(&format!(r#"{{"z":[{share}],"a":1}}"#)),
             "{share}: {page}"
         );
     }
