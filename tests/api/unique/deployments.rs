@@ -79,7 +79,13 @@ fn a_rollback_covers_the_values_that_were_gained_without_the_function() {
     let site = serving(USERS);
     let node = &site.node;
     ok(node, &set_email("ada", "a@x"));
-    ok(node, &deployment(&without_unique()));
+    let removal = Request::new("PUT", "/v1/modules/users?accept_loss=true");
+    ok(
+        node,
+        &removal
+            .header("Content-Type", "text/javascript")
+            .body(without_unique()),
+    );
     ok(node, &set_email("bob", "a@x"));
     ok(node, &set_email("ada", "b@x"));
     ok(
