@@ -141,7 +141,7 @@ impl Views {
         build: &Build,
         seen: &Reached,
     ) -> Result<Reached, ViewError> {
-        let text = "SELECT position, (SELECT shard FROM phalanx_dead_letters WHERE build = ? LIMIT 1) \
+        let text = "SELECT position, (SELECT shard FROM phalanx_dead_letters WHERE build = ? LIMIT 1) AS parked \
              FROM phalanx_offsets WHERE build = ? ORDER BY shard";
         let (id, mut connection) = (Value::from(build.id), reader.connection());
         let rows = connection.rows(text, [&id, &id], &[ColumnType::Integer; 2]);
