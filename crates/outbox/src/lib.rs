@@ -62,8 +62,8 @@ pub use self::operations::{AckToken, Operations, Pull, Pulled, StartAt};
 use self::shard::{Breakers, LedShard};
 pub use self::sink::{SinkError, Sinks};
 pub use self::source::{
-    Holds, InvalidSeekTarget, Lane, MessageOutcome, SeekError, SeekRefusal, SeekTarget,
-    SourceAction, SourceError, SourceInbox, SourceMessage, SourceMove, SourcePartition,
+    EarlyMessages, Holds, InvalidSeekTarget, Lane, MessageOutcome, SeekError, SeekRefusal,
+    SeekTarget, SourceAction, SourceError, SourceInbox, SourceMessage, SourceMove, SourcePartition,
     SourceReaders, SourceRefusal, SourceState, SourceStatus, Sources,
 };
 pub use self::source_state::{ParkedMessage, ShardPositions};

@@ -4,6 +4,7 @@
 //! Messages are read at least once, and the inbox's idempotency keys drop the repeats.
 
 mod calls;
+mod early;
 mod inbox;
 mod parking;
 mod progress;
@@ -34,7 +35,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub use self::calls::{Action as SourceAction, SourceError, SourceRefusal};
 use self::calls::{Reply, Request, not_ready};
-pub use self::inbox::{MessageOutcome, SourceInbox, SourceMessage};
+pub use self::inbox::{EarlyMessages, MessageOutcome, SourceInbox, SourceMessage};
 pub use self::parking::Holds;
 use self::reader::Reader;
 pub use self::seek::{InvalidSeekTarget, SeekError, SeekRefusal, SeekTarget, SourceMove};

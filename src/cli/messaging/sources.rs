@@ -212,7 +212,16 @@ fn render_source(source: &Value) -> String {
     let summary = tabulate(std::slice::from_ref(source), SOURCE_FIELDS, "");
     let partitions = items(&source["partitions"]);
     let partitions = tabulate(partitions, PARTITION_FIELDS, "no partitions are known\n");
-    format!("{summary}\n{partitions}")
+    let dropped = Vec::from_iter(items(&source["dropped"]).iter().map(cell));
+    let loss = match dropped.len() {
+        0 => String::new(),
+        count => format!(
+            "\nAccepting the gap has dropped the parked and blocked messages, {count} in all: {}\n\
+             Have the producer send them again, unless the topic still has them.\n",
+            dropped.join(" ")
+        ),
+    };
+    format!("{summary}\n{partitions}{loss}")
 }
 
 fn render_moves(answer: &Value) -> String {

@@ -14,15 +14,24 @@ use crate::source_state::{Lane, ShardPositions};
 pub trait SourceInbox: Debug + Send + Sync {
     /// Applies messages of one partition. A command is sent to an aggregate only once all earlier commands
     /// for that aggregate have an outcome. A message that `holds` holds back is [`MessageOutcome::Blocked`].
+    /// `early` is `None` if no message is parked as too early.
     ///
-    /// Returns an outcome for at least the first message, and that outcome is never [`MessageOutcome::Postponed`].
+    /// Returns an outcome for at least the first message, which only `early` can make [`MessageOutcome::Postponed`].
     /// Also returns, for each shard, the highest log position at which an outcome is stored.
     fn apply<'a>(
         &'a self,
         inbox: &'a str,
         messages: &'a [SourceMessage],
         holds: Holds,
+        early: Option<&'a dyn EarlyMessages>,
     ) -> BoxFuture<'a, (Vec<MessageOutcome>, ShardPositions)>;
+}
+
+/// The messages of a batch's partition that are parked as too early.
+pub trait EarlyMessages: Sync {
+    /// Whether one must be tried again before the message at `offset` is applied to `targets`, which is then
+    /// [`MessageOutcome::Postponed`]. Ask once the batch's earlier commands for them have an outcome.
+    fn come_before(&self, offset: u64, targets: Vec<StreamName>) -> BoxFuture<'_, bool>;
 }
 
 #[derive(Debug)]

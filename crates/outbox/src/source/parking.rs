@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::early::Watches;
 use super::inbox::SourceMessage;
 use crate::source_state::{Awaits, Lane, ParkedEntry, Parking, StoredSource};
 
@@ -88,8 +89,8 @@ impl Parking {
     }
 }
 
-/// The offsets of a partition's entries that are to be tried again. `woken` are those whose aggregate has a new event.
-pub(super) fn due(stored: &StoredSource, partition: u32, woken: &BTreeSet<u64>) -> BTreeSet<u64> {
+/// The offsets of a partition's entries that are to be tried again.
+pub(super) fn due(stored: &StoredSource, partition: u32, watches: &Watches) -> BTreeSet<u64> {
     let holds_back = |offset: u64| {
         let entry = stored.entries.get(&(partition, offset));
         entry.is_some_and(|it| it.retried.is_none() && !it.lanes.is_empty())
@@ -102,7 +103,7 @@ pub(super) fn due(stored: &StoredSource, partition: u32, woken: &BTreeSet<u64>) 
         entry.retried.is_none()
             && match entry.awaits {
                 Awaits::Operator => false,
-                Awaits::Event => woken.contains(offset),
+                Awaits::Event => watches.is_due(*offset),
                 Awaits::Offset(behind) => !holds_back(behind),
             }
     });

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use metrics::Counter;
-use phalanx_actors::names::StreamName;
 use phalanx_base::settings::{SourceSettings, SourceStart};
 use tokio::time::Instant;
 
 use super::calls::not_ready;
+use super::early::Watches;
 use super::inbox::{MessageOutcome, SourceMessage};
 use super::parking;
 use super::reader::{Fetched, ReadError, Topic};
@@ -50,10 +50,7 @@ pub(super) struct Partition {
     finished: BTreeSet<u64>,
     /// When each message that awaits a retry got its first retryable rejection, keyed by offset.
     rejected_at: BTreeMap<u64, Instant>,
-    /// The offsets of parked messages whose aggregate may have a new event.
-    pub(super) woken: BTreeSet<u64>,
-    /// The aggregates of the messages that await a new event, by offset. They are known after an attempt in this term.
-    pub(super) watched: BTreeMap<u64, Vec<StreamName>>,
+    watches: Watches,
     /// When the partition's `last_read` message was last checked against the broker's copy.
     verified_at: Option<Instant>,
 }
@@ -84,6 +81,8 @@ pub(super) struct Progress {
     mismatch: Option<String>,
     /// See [`Topic::degraded`].
     degraded: Option<String>,
+    /// See [`SourceStatus::dropped`].
+    pub(super) dropped: Vec<String>,
     handled: Counter,
     ignored: Counter,
     parked: Counter,
@@ -102,6 +101,7 @@ impl Progress {
             described_at: None,
             mismatch: None,
             degraded: None,
+            dropped: Vec::new(),
             handled: message_counter(name, "handled"),
             ignored: message_counter(name, "ignored"),
             parked: message_counter(name, "parked"),
@@ -111,7 +111,13 @@ impl Progress {
     /// If the topic was replaced or truncated, returns why the stored offsets no longer apply to it.
     pub(super) fn replaced(&self) -> Option<String> {
         let truncated = self.stored.header.truncated.as_ref();
-        self.mismatch.as_ref().or(truncated).cloned()
+        let reason = self.mismatch.as_ref().or(truncated)?;
+        Some(match self.stored.unresolved().count() {
+            0 => reason.clone(),
+            count => format!(
+                "{reason}; accepting the gap drops the parked and blocked messages, {count} in all"
+            ),
+        })
     }
 
     /// Returns why the source is stopped, if the broker has lost messages or the topic was replaced. An operator can
@@ -269,6 +275,16 @@ impl Progress {
 
     /// Starts again at the beginning of a replaced topic. No batch may be in flight.
     pub(super) fn restart(&mut self, topic: &Topic) {
+        let ids = self.stored.unresolved().map(|it| it.message.id.clone());
+        self.dropped = ids.collect();
+        if !self.dropped.is_empty() {
+            phalanx_base::warn!(
+                source = self.name,
+                count = self.dropped.len(),
+                messages = self.dropped.join(" "),
+                "an operator accepted the loss of parked and blocked messages"
+            );
+        }
         self.start(topic, SourceStart::Earliest);
         self.observe(topic);
     }
@@ -435,6 +451,9 @@ impl Progress {
             (state, format!("message {partition}-{offset}: {reason}"))
         };
         let state = self.partitions.entry(partition).or_default();
+        if outcome != MessageOutcome::Postponed {
+            state.watches.end_attempt(offset);
+        }
         match &outcome {
             MessageOutcome::Retryable { reason, .. } => {
                 let since = state.rejected_at.entry(offset).or_insert_with(Instant::now);
@@ -449,6 +468,7 @@ impl Progress {
             _ => {}
         }
         let Some(parking) = self.parking_for(message, outcome) else {
+            self.watches(partition).forget(offset);
             self.finish(partition, offset);
             return Ok(false);
         };
@@ -469,8 +489,8 @@ impl Progress {
             MessageOutcome::Retryable {
                 reason, targets, ..
             } => {
-                let state = self.partitions.entry(message.partition).or_default();
-                state.watched.insert(message.offset, targets);
+                self.watches(message.partition)
+                    .watch(message.offset, targets);
                 return Some(Parking::early(reason));
             }
             MessageOutcome::Postponed | MessageOutcome::Unavailable(_) => {}
@@ -528,9 +548,12 @@ impl Progress {
             return;
         }
         let key = (message.partition, message.offset);
+        self.watches(key.0).end_attempt(key.1);
         if let Some(parking) = self.parking_for(message, outcome.clone()) {
-            self.park_again(key.0, key.1, parking);
-        } else if outcome == MessageOutcome::Ignored {
+            return self.park_again(key.0, key.1, parking);
+        }
+        self.watches(key.0).forget(key.1);
+        if outcome == MessageOutcome::Ignored {
             // An entry without outcomes would count as skipped, and no seek would read the message again.
             self.stored.entries.remove(&key);
         } else if let Some(entry) = self.stored.entries.get_mut(&key) {
@@ -540,11 +563,9 @@ impl Progress {
 
     /// Changes why a message is parked.
     pub(super) fn park_again(&mut self, partition: u32, offset: u64, parking: Parking) {
-        self.partitions
-            .entry(partition)
-            .or_default()
-            .woken
-            .remove(&offset);
+        if parking.awaits != Awaits::Event {
+            self.watches(partition).forget(offset);
+        }
         let Some(entry) = self.stored.entries.get_mut(&(partition, offset)) else {
             return;
         };
@@ -561,29 +582,24 @@ impl Progress {
     pub(super) fn due(&self, partition: u32) -> BTreeSet<u64> {
         let state = self.partitions.get(&partition);
         state.map_or_else(BTreeSet::new, |it| {
-            parking::due(&self.stored, partition, &it.woken)
+            parking::due(&self.stored, partition, &it.watches)
         })
     }
 
-    /// The partitions and offsets of the messages that await a new event, each with its aggregates if they are known.
-    pub(super) fn early(&mut self) -> BTreeMap<(u32, u64), Vec<StreamName>> {
-        let entries = self
-            .stored
-            .unresolved()
-            .filter(|it| it.awaits == Awaits::Event);
-        let mut early: BTreeMap<_, _> = entries
-            .map(|it| ((it.message.partition, it.message.offset), Vec::new()))
-            .collect();
-        for (&partition, state) in &mut self.partitions {
-            state
-                .woken
-                .retain(|it| early.contains_key(&(partition, *it)));
-            state.watched.retain(|offset, targets| {
-                let known = early.get_mut(&(partition, *offset));
-                known.map(|it| it.clone_from(targets)).is_some()
-            });
-        }
-        early
+    /// The offsets of the partition's messages that are parked as too early.
+    pub(super) fn early(&self, partition: u32) -> impl Iterator<Item = u64> {
+        let entries = self.stored.unresolved();
+        let early = entries
+            .filter(move |it| it.awaits == Awaits::Event && it.message.partition == partition);
+        early.map(|it| it.message.offset)
+    }
+
+    pub(super) fn watches(&mut self, partition: u32) -> &mut Watches {
+        &mut self.partitions.entry(partition).or_default().watches
+    }
+
+    pub(super) fn all_watches(&mut self) -> impl Iterator<Item = &mut Watches> {
+        self.partitions.values_mut().map(|it| &mut it.watches)
     }
 
     pub(super) fn status(&self) -> SourceStatus {
@@ -626,6 +642,7 @@ impl Progress {
         }
         let lag: Option<u64> = status.partitions.iter().map(|it| it.lag).sum();
         status.lag = lag.filter(|_| knows_ends);
+        status.dropped.clone_from(&self.dropped);
         status.parked = self.stored.parked().count() as u64;
         status.blocked = self.stored.unresolved().count() as u64 - status.parked;
         status

@@ -62,6 +62,10 @@ pub struct SourceStatus {
     /// How many later messages wait for the parked ones. They follow once those are retried or skipped.
     #[serde(default)]
     pub blocked: u64,
+    /// The ids of the parked and blocked messages that the last resume has dropped, because it accepted a replaced
+    /// topic. Omitted if there are none, or once another member reads the source.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped: Vec<String>,
     pub partitions: Vec<SourcePartition>,
 }
 
@@ -95,6 +99,7 @@ impl SourceStatus {
             lag: None,
             parked: 0,
             blocked: 0,
+            dropped: Vec::new(),
             partitions: Vec::new(),
         }
     }

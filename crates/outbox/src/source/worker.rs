@@ -15,8 +15,9 @@ use phalanx_base::util::Backoff;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::retries::EarlyOutsideBatch;
 use super::calls::{Action, SourceError, SourceRefusal, not_ready};
-use super::inbox::{MessageOutcome, SourceInbox, SourceMessage};
+use super::inbox::{EarlyMessages, MessageOutcome, SourceInbox, SourceMessage};
 use super::parking::Holds;
 use super::progress::Progress;
 use super::reader::{Fetched, ReadError, Reader, Topic};
@@ -249,14 +250,7 @@ impl Worker {
         };
         // Reading waits meanwhile. Otherwise a busy aggregate's new messages would be blocked as fast as old ones leave.
         if !self.progress.lock().due(partition).is_empty() {
-            let _retrying = self.retrying.lock().await;
-            let Err(failure) = Box::pin(self.retry_due(partition)).await else {
-                self.progress.lock().set_blocker(partition, None);
-                return true;
-            };
-            let blocker = (SourceState::Failing, failure.detail);
-            self.progress.lock().set_blocker(partition, Some(blocker));
-            return false;
+            return self.retry_first(partition).await;
         }
         match self.fetch(partition, offset).await {
             Ok(fetched) => self.apply_fetched(partition, &fetched, must_save).await,
@@ -265,6 +259,17 @@ impl Worker {
                 false
             }
         }
+    }
+
+    /// Tries the partition's parked and blocked messages that are due. Returns whether reading may go on.
+    async fn retry_first(&self, partition: u32) -> bool {
+        let _retrying = self.retrying.lock().await;
+        let failure = Box::pin(self.retry_due(partition)).await.err();
+        let blocker = failure.map(|it| (SourceState::Failing, it.detail));
+        let mut progress = self.progress.lock();
+        let may_read = blocker.is_none() && progress.blocker().is_none();
+        progress.set_blocker(partition, blocker);
+        may_read
     }
 
     /// Fetches messages, and checks that they continue the log that was read so far. The check comes second, so that
@@ -334,6 +339,10 @@ impl Worker {
             if batch.is_empty() || is_blocked {
                 return batch.is_empty();
             }
+            let is_any_due = !self.progress.lock().due(partition).is_empty();
+            if is_any_due && !self.retry_first(partition).await {
+                return false;
+            }
             let (outcomes, positions) = self.apply(&batch).await;
             let now = self.deps.context.router.now();
             let mut progress = self.progress.lock();
@@ -360,7 +369,11 @@ impl Worker {
             return (vec![starting], ShardPositions::new());
         };
         let holds = Holds::before(&self.progress.lock().stored, batch);
-        inbox.apply(&self.source.settings.inbox, batch, holds).await
+        let early = EarlyOutsideBatch::begin(self, batch);
+        let early = early.as_ref().map(|it| -> &dyn EarlyMessages { it });
+        inbox
+            .apply(&self.source.settings.inbox, batch, holds, early)
+            .await
     }
 
     pub(super) async fn act(&self, action: Action) -> Result<(), SourceError> {
@@ -432,6 +445,7 @@ impl Worker {
 
     async fn resume(&self, accept_gap: bool) -> Result<(), SourceError> {
         let status = self.progress.lock().status();
+        self.progress.lock().dropped.clear();
         if accept_gap {
             let topic = self.describe().await?;
             let replaced = self.progress.lock().replaced();

@@ -3,6 +3,7 @@
 use harness::cases::assert_problem;
 use harness::client;
 use harness::http::Request;
+use harness::standby::Site;
 use serde_json::{Value, json};
 
 use super::bus::Bus;
@@ -76,6 +77,29 @@ fn messages_for_the_aggregate_of_a_failed_command_follow_once_it_is_skipped() {
 }
 
 #[test]
+fn accepting_a_recreated_stream_names_the_parked_and_blocked_messages_that_it_drops() {
+    let Some(mut bus) = Bus::nats("the parked messages of a recreated stream") else {
+        return;
+    };
+    bus.create("recreated");
+    let site = reading(&bus.source("plain"));
+    bus.send([as_text("a", 1), plain("a", 2), as_text("a-1", 3)]);
+    site.wait_source(|it| it["parked"] == 2 && it["blocked"] == 1);
+    bus.request("delete", json!({}));
+    bus.create("recreated");
+    let stopped = site.wait_state("stopped", "");
+    let resumed = site
+        .cli(&["sources", "resume", "bank", "--accept-gap"])
+        .ok();
+    assert!(resumed.contains("3 in all: 0-1 0-2 0-3"), "{resumed}");
+    assert!(
+        stopped["reason"].to_string().contains("3 in all"),
+        "{stopped}"
+    );
+    assert_eq!(site.act("resume")["dropped"], Value::Null);
+}
+
+#[test]
 fn an_early_message_holds_nothing_back_and_is_retried_after_a_new_event() {
     let Some(mut bus) = Bus::nats("a parked message that came early") else {
         return;
@@ -90,9 +114,65 @@ fn an_early_message_holds_nothing_back_and_is_retried_after_a_new_event() {
     let site = site.serving();
     site.ok(&client::open("late"));
     site.wait_source(|it| it["parked"] == 0);
-    let mut deposits = harness::inbox::amounts(&mut site.any_node(), "late");
-    deposits.sort_unstable();
-    assert_eq!(deposits, [1, 2]);
+    site.wait_deposits("late", [1, 2]);
+}
+
+#[test]
+fn an_early_message_is_retried_between_a_new_event_and_the_next_message() {
+    const OTHER_COMMANDS: &str = r#"
+        if (body.command) return [{ send: "account", id: account, command: body.command, body: body.body, retryable: [] }];
+        return [deposit("#;
+    let Some(mut bus) = Bus::nats("the turn of a message that came early") else {
+        return;
+    };
+    let mut site = reading(&(bus.source("plain") + "retry_for_s = 1\n"));
+    let deploy = Request::new("PUT", "/v1/modules/bank?accept_loss=true");
+    let code = MODULE.replace("return [deposit(", OTHER_COMMANDS);
+    site.ok(&deploy
+        .header("Content-Type", "text/javascript")
+        .body(&*code));
+    let command = |account: &str, name: &str, body: Value| {
+        message(
+            account,
+            json!({"account": account, "command": name, "body": body}),
+        )
+    };
+    let rest = |account: &str| {
+        [
+            command(
+                account,
+                "OpenAccount",
+                json!({"owner": "o", "currency": "EUR"}),
+            ),
+            command(account, "Withdraw", json!({"amount_cents": 30})),
+            plain(account, 7),
+        ]
+    };
+    // The amounts of the account's events, of which the second is the withdrawal.
+    let assert_order = |site: &Site, account: &str| {
+        site.wait_for(&client::account_target(account), "/state/currency", "EUR");
+        site.wait_deposits(account, [50, 30, 7]);
+    };
+    bus.send(["parked", "restarted", "direct"].map(|it| plain(it, 50)));
+    site.wait_source(|it| it["parked"] == 3);
+    bus.send(rest("parked"));
+    assert_order(&site, "parked");
+
+    // These arrive before the deposit is parked.
+    bus.send([plain("waiting", 50)]);
+    bus.send(rest("waiting"));
+    assert_order(&site, "waiting");
+
+    site.ok(&client::open("direct"));
+    bus.send(rest("direct").into_iter().skip(1));
+    assert_order(&site, "direct");
+
+    site.store_progress();
+    site.kill();
+    bus.send(rest("restarted"));
+    let site = site.serving();
+    assert_order(&site, "restarted");
+    assert_eq!(site.wait_caught_up()["parked"], 0);
 }
 
 #[test]

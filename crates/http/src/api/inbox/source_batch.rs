@@ -13,10 +13,12 @@ use futures_util::{StreamExt as _, stream};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::inboxes::InboxDefinition;
-use phalanx_outbox::{Holds, Lane, MessageOutcome, ShardPositions, SourceInbox, SourceMessage};
+use phalanx_outbox::{
+    EarlyMessages, Holds, Lane, MessageOutcome, ShardPositions, SourceInbox, SourceMessage,
+};
 
 use super::mapping::{MAX_COMMANDS, Mapper};
-use super::run::{Run, Step};
+use super::run::{self, Run, Step};
 use super::source_message::{self, MappedMessage};
 use crate::api::access::failures::screen_for_application;
 use crate::api::app::{App, unknown_names};
@@ -51,12 +53,13 @@ impl SourceInbox for AppInboxes {
         inbox: &'a str,
         messages: &'a [SourceMessage],
         holds: Holds,
+        early: Option<&'a dyn EarlyMessages>,
     ) -> BoxFuture<'a, Applied> {
         Box::pin(async move {
             let Some(app) = self.0.upgrade() else {
                 return unavailable("the node is shutting down");
             };
-            Box::pin(apply(&app, inbox, messages, holds)).await
+            Box::pin(apply(&app, inbox, messages, holds, early)).await
         })
     }
 }
@@ -72,7 +75,13 @@ fn is_invalid(outcome: &MessageOutcome) -> bool {
     matches!(outcome, MessageOutcome::Invalid { .. })
 }
 
-async fn apply(app: &App, name: &str, messages: &[SourceMessage], holds: Holds) -> Applied {
+async fn apply(
+    app: &App,
+    name: &str,
+    messages: &[SourceMessage],
+    holds: Holds,
+    early: Option<&dyn EarlyMessages>,
+) -> Applied {
     let began = Instant::now();
     let types = app.router.current_types();
     let Some(inbox) = types.inboxes().get(name) else {
@@ -93,6 +102,7 @@ async fn apply(app: &App, name: &str, messages: &[SourceMessage], holds: Holds) 
         inbox,
         originals: messages,
         messages: &mapped,
+        early,
         began: Instant::now(),
     };
     let positions = Box::pin(batch.run(&mut outcomes)).await;
@@ -188,6 +198,7 @@ struct Batch<'a> {
     inbox: &'a InboxDefinition,
     originals: &'a [SourceMessage],
     messages: &'a [MappedMessage],
+    early: Option<&'a dyn EarlyMessages>,
     began: Instant,
 }
 
@@ -269,6 +280,17 @@ impl Batch<'_> {
             for number in numbers {
                 let (event, command) = &message.commands[number];
                 steps.push((number, &message.events[*event], command));
+            }
+            if let Some(early) = self.early {
+                let targets =
+                    Vec::from_iter(steps.iter().flat_map(|it| run::targets(self.app, it.2)));
+                if early
+                    .come_before(self.originals[index].offset, targets)
+                    .await
+                {
+                    result.unfinished.push((index, MessageOutcome::Postponed));
+                    continue;
+                }
             }
             // Each message gets its own `Run`, and therefore its own deadline.
             let principal = format!("inbox:{}", self.inbox.name);

@@ -1,16 +1,18 @@
 //! Tries parked and blocked messages again: for an operator, once their turn has come, or after a new event.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Answer, Failure};
 use tokio::time::sleep;
 
 use super::{REFRESH_INTERVAL, Worker};
 use crate::context::CALL_TIMEOUT;
 use crate::source::calls::{SourceError, SourceRefusal, not_ready};
-use crate::source::inbox::{MessageOutcome, SourceMessage};
+use crate::source::early::Watches;
+use crate::source::inbox::{EarlyMessages, MessageOutcome, SourceMessage};
 use crate::source::reader::ReadError;
 use crate::source_state::Parking;
 
@@ -21,6 +23,66 @@ const WATCH_PAUSE: Duration = Duration::from_millis(10);
 struct Found {
     messages: Vec<SourceMessage>,
     deleted: BTreeSet<u64>,
+}
+
+/// The early messages of a partition that are not in the batch. Those that are keep their order within it.
+pub(super) struct EarlyOutsideBatch<'a> {
+    worker: &'a Worker,
+    partition: u32,
+    offsets: Vec<u64>,
+}
+
+impl<'a> EarlyOutsideBatch<'a> {
+    /// Call this just before `batch` is applied. `None` if there are none.
+    pub(super) fn begin(worker: &'a Worker, batch: &[SourceMessage]) -> Option<Self> {
+        let (partition, mut progress) = (batch.first()?.partition, worker.progress.lock());
+        let is_in_batch = |offset: &u64| batch.binary_search_by_key(offset, |it| it.offset).is_ok();
+        let (tried, offsets): (Vec<u64>, Vec<u64>) =
+            progress.early(partition).partition(is_in_batch);
+        for offset in tried {
+            progress.watches(partition).begin_attempt(offset);
+        }
+        (!offsets.is_empty()).then_some(Self {
+            worker,
+            partition,
+            offsets,
+        })
+    }
+
+    fn with_watches<T>(&self, work: impl FnOnce(&mut Watches) -> T) -> T {
+        work(self.worker.progress.lock().watches(self.partition))
+    }
+
+    async fn is_any_due(&self, before: u64, target: &StreamName) -> bool {
+        let mut earlier: Vec<u64> = self
+            .offsets
+            .iter()
+            .copied()
+            .filter(|it| *it < before)
+            .collect();
+        let must_read = self.with_watches(|watches| {
+            earlier.retain(|it| watches.concerns(*it, target));
+            !earlier.is_empty() && watches.begin_check(before, target)
+        });
+        if must_read {
+            let sequence = self.worker.sequence_of(target).await;
+            self.with_watches(|watches| watches.observe(target, sequence));
+        }
+        self.with_watches(|watches| earlier.iter().any(|it| watches.is_due(*it)))
+    }
+}
+
+impl EarlyMessages for EarlyOutsideBatch<'_> {
+    fn come_before(&self, offset: u64, targets: Vec<StreamName>) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            for target in &targets {
+                if self.is_any_due(offset, target).await {
+                    return true;
+                }
+            }
+            false
+        })
+    }
 }
 
 impl Worker {
@@ -35,7 +97,9 @@ impl Worker {
     pub(super) async fn skip(&self, id: &str) -> Result<(), SourceRefusal> {
         let _retrying = self.retrying.lock().await;
         let (partition, offset) = self.find_parked(id)?;
-        self.progress.lock().stored.skip(partition, offset);
+        let mut progress = self.progress.lock();
+        progress.stored.skip(partition, offset);
+        progress.watches(partition).forget(offset);
         Ok(())
     }
 
@@ -69,7 +133,15 @@ impl Worker {
                 "the broker no longer has the message, so it can only be skipped".to_owned(),
             ));
         };
-        let (mut outcomes, positions) = self.apply(&batch).await;
+        let (mut outcomes, mut positions) = self.apply(&batch).await;
+        if outcomes == [MessageOutcome::Postponed] {
+            // An early message for the same aggregate has become due.
+            Box::pin(self.retry_due(partition)).await?;
+            if self.find_parked(id).is_err() {
+                return Ok(());
+            }
+            (outcomes, positions) = self.apply(&batch).await;
+        }
         let outcome = outcomes.pop().unwrap_or(MessageOutcome::Postponed);
         let result = match &outcome {
             MessageOutcome::Ignored | MessageOutcome::Handled => Ok(()),
@@ -160,34 +232,21 @@ impl Worker {
         Ok(Found { messages, deleted })
     }
 
-    /// Wakes each message that was parked for a retryable rejection when one of its aggregates has a new event. It also
-    /// wakes a message when it first sees it, since an event may have come before that.
+    /// Reads the aggregates of the early messages, to notice the events that no message of their partition follows.
     pub(super) async fn watch_aggregates(&self) {
-        let mut seen: BTreeMap<(u32, u64), Vec<u64>> = BTreeMap::new();
         loop {
             sleep(REFRESH_INTERVAL).await;
-            let early = self.progress.lock().early();
-            seen.retain(|key, _| early.contains_key(key));
-            let mut current: BTreeMap<&StreamName, Option<u64>> = BTreeMap::new();
-            for target in early.values().flatten().collect::<BTreeSet<_>>() {
-                current.insert(target, self.sequence_of(target).await);
-                sleep(WATCH_PAUSE).await;
+            let mut targets = BTreeSet::new();
+            for watches in self.progress.lock().all_watches() {
+                targets.extend(watches.targets().cloned());
             }
-            // A message that is being tried may have been decided before the event, and forgets its wake-up afterwards.
-            let _retrying = self.retrying.lock().await;
-            let mut progress = self.progress.lock();
-            for (&(partition, offset), targets) in &early {
-                let sequences: Option<Vec<u64>> = targets.iter().map(|it| current[it]).collect();
-                if let Some(sequences) = sequences
-                    && seen.insert((partition, offset), sequences.clone()) != Some(sequences)
-                {
-                    progress
-                        .partitions
-                        .entry(partition)
-                        .or_default()
-                        .woken
-                        .insert(offset);
+            for target in targets {
+                if let Some(sequence) = self.sequence_of(&target).await {
+                    for watches in self.progress.lock().all_watches() {
+                        watches.observe(&target, Some(sequence));
+                    }
                 }
+                sleep(WATCH_PAUSE).await;
             }
         }
     }
