@@ -114,6 +114,30 @@ fn a_source_whose_clock_is_ahead_does_not_hide_the_lag() {
 }
 
 #[test]
+fn a_record_from_the_future_does_not_hide_the_lag() {
+    let Some(clock) = FakeClock::create("a standby's lag after a fast clock") else {
+        return;
+    };
+    clock.set(3600);
+    let mut source = Site::new(1, 1).with(|it| clock.given_to(it)).serving();
+    clock.clean_up_after(source.cluster.node(1));
+    fund(&source, "a", 5);
+    point(&mut source.http(), "funded");
+    source.kill();
+    let standby = source.standby(1);
+    standby.wait_for("/v1/views/accounts/a", "/balance_cents", 5);
+    let status = standby.get("/v1/standby");
+    assert_eq!(status["lag_seconds"], Value::Null, "{status}");
+    let bounded = Request::get("/v1/views/accounts/a").header("Phalanx-Max-Lag", "1s");
+    assert_eq!(standby.http().send_once(&bounded).code(), "view-behind");
+    let promoted = take_over(&standby, &[]).ok();
+    assert!(
+        promoted.contains("up to the last backup that was copied"),
+        "{promoted}"
+    );
+}
+
+#[test]
 fn a_sealed_source_does_not_count_as_alive() {
     let source = Site::source(1);
     fund(&source, "a", 5);

@@ -100,7 +100,11 @@ async fn follow(context: &Context, term: u64, phase: Phase) -> Result<(), Follow
     let mut next_unseal_check = Instant::now();
     while leads(context, term).await {
         let copied = follower.copied();
-        context.update(|it| it.copied = copied.clone());
+        let now_us = context.router.now().as_microsecond();
+        context.update(|it| {
+            it.copied = copied.clone();
+            it.lag.observe_records(&copied, now_us);
+        });
         let ending = match (copied.ending, context.goal()) {
             (Some(ending), _) => Some(ending),
             (None, Some(Goal::SourceLost)) => {
@@ -150,10 +154,11 @@ async fn step(context: &Context, follower: &mut Follower) -> Result<bool, Follow
         stepped = Box::pin(follower.step()) => stepped?,
         () = overdue => return Err(failing(MonitorError::Stalled)),
     };
+    let now_us = context.router.now().as_microsecond();
     context.update(|it| {
         (it.copied, it.error, it.retrying_since) = (follower.copied(), None, None);
         (it.has_stepped, it.diverged) = (true, None);
-        it.lag.advance(&heartbeats, &it.copied);
+        it.lag.advance(&heartbeats, &it.copied, now_us);
     });
     Ok(has_applied)
 }
