@@ -49,7 +49,7 @@ impl<A: Aggregate> Effects<'_, A> {
     ///
     /// The timer repeats until it is [cancelled](Self::cancel) or replaced, even if its command is rejected. After an
     /// outage it fires once. If a clock change skips the local time, the timer fires at the next valid time. If the
-    /// local time occurs twice, the timer fires once, unless its hour is `*`.
+    /// local time occurs twice, the timer fires once, unless its hour is `*` or `*/1`.
     pub fn cron(&mut self, name: &str, expression: &str, zone: &str, command: A::Command)
     where
         A::Command: Serialize,
@@ -102,7 +102,8 @@ impl Cron<'_> {
                 break time;
             }
         };
-        if self.expression.split_ascii_whitespace().nth_back(3) != Some("*") {
+        let hour = self.expression.split_ascii_whitespace().nth_back(3);
+        if !matches!(hour, Some("*" | "*/1")) {
             return Ok(first);
         }
         // If the clocks go back about now, a repeated local time may precede `first`. It has tomorrow's offset.

@@ -22,7 +22,8 @@ export function nextTime(cron, zone, after) {
     first = firstInstant(local, offsetAt);
     if (first > after) break;
   }
-  if (cron.trim().split(/\s+/).at(-4) !== "*") return first;
+  const hour = cron.trim().split(/\s+/).at(-4);
+  if (hour !== "*" && hour !== "*/1") return first;
   // If the clocks go back about now, a repeated local time may precede `first`. It has tomorrow's offset.
   const offset = offsetAt(after + DAY);
   for (const local of localTimes(cron, after + offset)) {
