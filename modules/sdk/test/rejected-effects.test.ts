@@ -9,6 +9,7 @@ import { testkit, world } from "phalanx-sdk/testing";
 const door = defineAggregate({
   initial: {},
   rejections: ["locked"],
+  erase: () => [],
   commands: {
     Ring: { decide: () => [{ type: "Rang" }] },
     Open: { decide: () => ({ rejection: "locked" }) },
@@ -32,6 +33,14 @@ test("only a rejection without `rejected` is listed", () => {
   const memory = world(house);
   memory.send("door", "front", "Ring");
   assert.deepEqual(memory.rejectedEffects(), [{ source: "door/front", command: "Open", rejection: "locked" }]);
+});
+
+test("an effect for an erased aggregate is listed", () => {
+  const memory = world(house);
+  memory.send("door", "back", "Ring");
+  memory.erase("door", "back");
+  memory.send("door", "front", "Ring");
+  assert.deepEqual(memory.rejectedEffects().at(-1), { source: "door/front", command: "Open", rejection: "aggregate-erased" });
 });
 
 test("given/when/then shows an ignored rejection as it was written", () => {

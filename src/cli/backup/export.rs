@@ -128,7 +128,7 @@ impl Missing {
                 ..
             }) => settings::warn(&format!(
                 "{DROPPED} {timers} timers and scheduled commands, {claims} claims of unique values and \
-                 {commands} pending commands of effects; {ADVICE}"
+                 {commands} pending or rejected commands of effects; {ADVICE}"
             )),
             None => settings::warn(&format!(
                 "{DROPPED} any timers, claims and pending effects (they are counted only for a caller who may \

@@ -103,7 +103,8 @@ fn a_rejection_that_is_normal_or_answered_is_not_listed() {
     let effects = json!([
         ignored,
         with_replies(refused("x")),
-        {"send": "script", "id": "gone", "command": "Note", "body": {"text": "x"}},
+        {"send": "script", "id": "gone", "command": "Note", "body": {"text": "x"}, "rejected": "ignore"},
+        {"erase": "script", "id": "gone"},
         {"erase": "script", "id": "nobody"},
         {"timer": "t", "at": 0, "command": "Refuse"},
         refused("listed"),
@@ -112,13 +113,46 @@ fn a_rejection_that_is_normal_or_answered_is_not_listed() {
     site.wait_for("/v1/effects", "/totals/timers", json!(0));
     assert_eq!(
         each(&site.get(LIST)["effects"], "id"),
-        json!(["script:s:1:5"])
+        json!(["script:s:1:6"])
     );
     assert_eq!(site.state("script/s")["notes"], json!(["rejected:refused"]));
     assert_eq!(
         site.get("/v1/aggregates/script/s/saga")["status"],
         "rejected"
     );
+}
+
+#[test]
+fn an_effect_for_an_erased_aggregate_is_listed_and_delays_no_purge() {
+    let site = serving(&["script"]);
+    site.run("script/gone", "Note", json!({"text": "x"}));
+    site.ok(&erase_request("script/gone"));
+    let note = json!({"send": "script", "id": "gone", "command": "Note", "body": {"text": "x"}});
+    let mut awaited = note.clone();
+    awaited["done"] = json!({"command": "Reply", "body": {"text": "paid"}});
+    set_off(&site, "s", json!([awaited, note]));
+    // The same effect is normal as part of an erasure.
+    site.run("script/parent", "PlanErasure", json!({"outcome": [note]}));
+    site.ok(&erase_request("script/parent"));
+    site.wait_for("/v1/effects", "/totals/commands", json!(0));
+    let mut http = site.node.client();
+    erase_and_start_purge(&mut http, &[]);
+    wait_for_only(&mut http, &["script/gone", "script/parent"], &[]);
+    assert_eq!(
+        each(&site.get(LIST)["effects"], "rejection"),
+        json!(["aggregate-erased", "aggregate-erased"])
+    );
+    assert!(is_reported(&site.node));
+}
+
+#[test]
+fn an_export_counts_the_list_among_the_omitted_commands() {
+    let site = serving(&["script"]);
+    set_off(&site, "s", json!([refused("x")]));
+    let mut command = std::process::Command::new(binary());
+    command.args(["export", "--url", &format!("http://{}", site.node.address)]);
+    let ran = Ran::of(command);
+    assert!(ran.err.contains("1 pending or rejected"), "{ran:?}");
 }
 
 #[test]

@@ -47,13 +47,15 @@ impl Delivery {
     /// Whether an operator must see a rejection with this code.
     ///
     /// A timer's command was decided for the very aggregate that set it, and the doctor reports refused erasures.
+    /// An erased target is normal only if the source is erased too, as it is for the effects of an erasure.
     #[doc(hidden)]
     #[must_use]
-    pub fn lists_rejection(&self, code: &str) -> bool {
+    pub fn lists_rejection(&self, code: &str, is_source_erased: bool) -> bool {
         self.rejected.is_none()
             && self.timer.is_none()
             && self.command.name != ERASE_COMMAND
-            && ![ERASED_CODE, GIVEN_UP_CODE].contains(&code)
+            && code != GIVEN_UP_CODE
+            && !(code == ERASED_CODE && is_source_erased)
     }
 }
 

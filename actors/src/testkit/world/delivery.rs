@@ -77,7 +77,7 @@ impl World {
     fn reject(&mut self, pending: &Pending, code: String) -> Option<JsonCommand> {
         let delivery = &pending.delivery;
         let reply = delivery.reply(false).map(|reply| reply.filled(&code));
-        if delivery.lists_rejection(&code) {
+        if delivery.lists_rejection(&code, self.erased.contains(&pending.source)) {
             self.rejected.push(RejectedEffect {
                 source: pending.source.to_string(),
                 command: delivery.command.name.clone(),

@@ -353,7 +353,7 @@ impl Deliverer {
 
     /// Whether the source is erased and so needs no reply. After a restore, an erased source may have a pending
     /// call whose output is missing.
-    async fn is_erased(&self, source: &StreamName) -> bool {
+    pub(super) async fn is_erased(&self, source: &StreamName) -> bool {
         let (answer, _) = self.router.read_fresh(source, ATTEMPT_TIMEOUT).await;
         answer.is_err_and(|error| error.is_erased())
     }

@@ -360,11 +360,12 @@ async fn deliver(
             Ok(outcome) if effect.delivery.cron().is_some() => {
                 Box::pin(repeat(effects, &effect, outcome.position)).await?
             }
-            delivered => delivered.map(|outcome| Ended {
+            Ok(outcome) => Ok(Ended {
                 outcome: outcome.position,
                 next_due_us: None,
-                rejection: rejected::entry(effects, &effect, &outcome),
+                rejection: rejected::entry(effects, &effect, &outcome).await,
             }),
+            Err(failure) => Err(failure),
         }
     };
     if let Err(failure) = &delivered {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use phalanx_actors::format::effects::rejections::{FORMAT, Rejection};
 use phalanx_actors::format::effects::{Change, EffectId, PendingEffect, Update};
+use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::{Failure, FailureKind};
@@ -120,13 +121,15 @@ pub async fn resend(
 }
 
 /// The entry that this outcome needs, if any.
-pub(super) fn entry(
+pub(super) async fn entry(
     effects: &Effects,
     effect: &PendingEffect,
     outcome: &Outcome,
 ) -> Option<Rejection> {
     let code = outcome.refusal.as_ref()?.code();
-    if effect.resend == 0 && !effect.delivery.lists_rejection(code) {
+    let is_source_erased =
+        code == ERASED_CODE && Box::pin(effects.deliverer.is_erased(&effect.id.source)).await;
+    if effect.resend == 0 && !effect.delivery.lists_rejection(code, is_source_erased) {
         return None;
     }
     if !is_kept(&effects.deliverer.router) {
@@ -235,7 +238,7 @@ pub(super) async fn deliver(
     deliverer.calls.undo_renew(&effect);
     let outcome = delivered.map_err(|_| still_listed("no answer came in time"))?;
     let outcome = outcome.map_err(|failure| still_listed(&failure.summary()))?;
-    let update = Update::Rejected(id.clone(), entry(effects, &effect, &outcome));
+    let update = Update::Rejected(id.clone(), entry(effects, &effect, &outcome).await);
     let updated = leadership.update_effects(vec![update], vec![outcome.position]);
     updated.await.map_err(|it| still_listed(&it.detail))?;
     Ok(Ok(outcome))

@@ -227,7 +227,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
         let counts = effects::client(&app).counts().await;
         let counts = counts.map_err(Problem::from)?;
         omitted.timers = omitted::signed(counts.timers);
-        omitted.commands = omitted::signed(counts.ready + counts.parked);
+        omitted.commands = omitted::signed(counts.ready + counts.parked + counts.rejected);
     }
     let mut reply = typed(StatusCode::OK, MEDIA_TYPE, lines.freeze());
     if shows_omitted {

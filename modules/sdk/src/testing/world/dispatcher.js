@@ -53,13 +53,14 @@ export class Dispatcher {
   }
 
   /**
-   * As on a node, timers and erasures are not listed.
+   * As on a node, timers and erasures are not listed, nor an effect whose source and target are both erased.
    * @param {Pending} pending
    * @param {string} rejection
    */
   #list({ source, action: { send, transaction, call, claim } }, rejection) {
     const command = claim ? "Claim" : ((send ?? transaction)?.command ?? call)?.name;
-    if (command !== undefined && rejection !== ERASED.rejection?.code) this.rejected.push({ source: nameOf(source), command, rejection });
+    const isNormal = rejection === ERASED.rejection?.code && this.#journal.isErased(source);
+    if (command !== undefined && !isNormal) this.rejected.push({ source: nameOf(source), command, rejection });
   }
 
   /**
