@@ -117,6 +117,8 @@ struct Projection {
     whole: bool,
     #[serde(default)]
     kept_rows: bool,
+    #[serde(default)]
+    skipped_events: u64,
     store: String,
     moving_to: Option<String>,
     lag: Lag,
@@ -298,7 +300,7 @@ fn listed(all: &Projections) -> String {
         "LAG",
         "SECONDS",
         "EVENTS/S",
-        "SET ASIDE",
+        "PARKED",
         "REBUILD",
         "STORE",
     ];
@@ -336,6 +338,9 @@ fn listed(all: &Projections) -> String {
         }
         if let Some(store) = &projection.moving_to {
             writeln!(text, "{name} is moving to the store {store}").ok();
+        }
+        if let skipped @ 1.. = projection.skipped_events {
+            writeln!(text, "{name} lacks skipped events: {skipped}").ok();
         }
         if projection.kept_rows {
             writeln!(

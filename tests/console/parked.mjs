@@ -33,6 +33,8 @@ await inBrowser(async ({ page, part, open, see, card, press, follow, fill, confi
 
   await part("a skip, after which a later event is parked", async () => {
     await openAs("admin", "views/jar_totals");
+    await see("held back by parked events");
+    assert.equal(await page.getByText("up to date").count(), 0);
     await press("Skip");
     await confirm("Skip");
     await see(/Event 2 of jar\/a was skipped\. Now event 4 is parked: .*cannot take -20/);
@@ -46,6 +48,7 @@ await inBrowser(async ({ page, part, open, see, card, press, follow, fill, confi
     await confirm("Skip all");
     await card("Parked events").waitFor({ state: "detached" });
     await see("Skipped 2 events.");
+    await see("The rows lack 3 skipped events.");
     await see(/^6$/, card("Rows"));
     assert.equal(await page.getByText("has parked the events").count(), 0);
   });

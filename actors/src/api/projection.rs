@@ -62,6 +62,10 @@ pub use self::rows::Rows;
 pub(crate) use self::scope::Scope;
 #[doc(hidden)]
 pub use self::scope::owner_of;
+#[doc(hidden)]
+pub use self::state_rows::STATE_TABLE;
+#[doc(hidden)]
+pub use self::state_rows::last_row::{LAST_ROW_SUFFIX, read_last_row};
 pub(crate) use self::state_rows::{RowOfState, StateHandler, missing_field, state_identity};
 pub use self::subscriptions::Subscriptions;
 pub use self::table::Table;

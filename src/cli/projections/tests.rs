@@ -27,8 +27,8 @@ fn the_table_lines_up_and_names_what_fails() {
     let text = node.show(LIST.as_bytes(), listed).unwrap();
     assert_eq!(
         text,
-        "PROJECTION      VERSION  STATE    LAG  SECONDS  EVENTS/S  SET ASIDE  REBUILD                       STORE\n\
-         account_totals  3        failing  12   0.2      1234      1          50.0 %, 5 events/s, 2 s left  default\n\
+        "PROJECTION      VERSION  STATE    LAG  SECONDS  EVENTS/S  PARKED  REBUILD                       STORE\n\
+         account_totals  3        failing  12   0.2      1234      1       50.0 %, 5 events/s, 2 s left  default\n\
          account_totals still has rows written by earlier code; rebuild it to replace them\n\
          account_totals, shard 0: no space\n\
          account_totals, rebuild: no room\n"

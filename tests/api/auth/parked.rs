@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 
+use harness::clock::FakeClock;
 use harness::cluster::Cluster;
 use harness::http::{Client, Request, Response};
 use harness::live::{self, Live};
@@ -133,8 +134,8 @@ fn a_parked_event_counts_in_the_lag_and_refuses_what_it_would_falsify() {
             get("root", &format!("jars?{SUM}")),
             get("acme", &format!("jars?{SUM}")),
             get("ann", &format!("fills?{SUM}")),
-            // The jar has no row in a view of its state, so it may be anybody's.
-            get("bob", &format!("jars?{SUM}")),
+            get("ann", "jars/acme!a"),
+            get("ann", &format!("jars?{SUM}")),
             get("root", &format!("owners?id=bob&{SUM}")),
             get("root", &format!("fills?id[prefix]=acme!a/&{SUM}")),
             get("root", "shelves?group[select]=sum:jar.cents"),
@@ -251,5 +252,186 @@ fn live_queries_follow_parked_events_as_they_come_and_go() {
         globex.expect("row", "/result/cents", 5);
         deploy(http, &MODULE.replace("> 1000", "> 9000"));
         acme.expect("sum", "/result/groups/0/sum/cents", 1003);
+    });
+}
+
+/// Waits until the status of `view` has this value.
+fn await_status(http: &mut Client, view: &str, pointer: &str, value: impl Into<Value>) {
+    let (status, value) = (
+        by("root", Request::get(&format!("/v1/projections/{view}"))),
+        value.into(),
+    );
+    wait::until(&format!("{pointer} of {view} is {value}"), SOON, || {
+        (http.send(&status).json().pointer(pointer) == Some(&value)).then_some(())
+    });
+}
+
+/// `action` is the rest of a projection's path, such as `pause`.
+fn operate(http: &mut Client, view: &str, action: &str) -> Value {
+    let request = Request::post(&format!("/v1/projections/{view}/{action}"), "{}");
+    client::expect_success(http, &by("root", request)).json()
+}
+
+fn rebuild(http: &mut Client, view: &str) {
+    let status = by("root", Request::get(&format!("/v1/projections/{view}")));
+    let former = http.send(&status).json()["build"].take();
+    operate(http, view, "rebuild");
+    wait::until("the view is rebuilt", SOON, || {
+        (http.send(&status).json()["build"] != former).then_some(())
+    });
+}
+
+#[test]
+fn a_parked_state_concerns_only_the_readers_of_its_last_valid_row() {
+    everywhere(|http, _| {
+        let check = |http: &mut Client, parked: u64| {
+            await_status(http, "jars", "/dead_letters", parked);
+            await_status(http, "jars", "/lag/events", 0);
+            let sum = http.send(&get("bob", &format!("jars?{SUM}"))).json();
+            assert_eq!(sum["groups"][0]["sum"]["cents"], 5, "{sum}");
+            assert_eq!(
+                http.send(&get("bob", "jars?page[count]=true")).json()["total"],
+                1
+            );
+            let csv = http.send(&get("bob", "jars").header("Accept", "text/csv"));
+            assert_eq!(csv.text(), "id,owner,cents\r\nglobex!b,bob,5\r\n");
+            let own = http.send_once(&get("ann", &format!("jars?{SUM}")));
+            assert_problem(&own, 504, "view-behind");
+            assert_eq!(own.json()["lag"]["dead_letters"], parked);
+            assert!(ids(&http.send(&get("ann", "jars"))).is_empty());
+        };
+        check(http, 1);
+        // A rebuild folds all events of a jar at once. This jar has changed hands before it overflows.
+        for (owner, cents) in [("bob", 1), ("ann", 1), ("ann", 1001), ("ann", 1)] {
+            fill(http, "acme!c", owner, cents);
+        }
+        check(http, 2);
+        rebuild(http, "jars");
+        check(http, 2);
+
+        // A jar that has never had a row may be anybody's.
+        fill(http, "acme!d", "ann", 1001);
+        await_status(http, "jars", "/dead_letters", 3);
+        assert_parked(&http.send_once(&get("bob", &format!("jars?{SUM}"))));
+        fill(http, "acme!d", "carl", -1000);
+        check(http, 2);
+    });
+}
+
+#[test]
+fn no_key_tells_a_caller_which_foreign_aggregate_is_parked() {
+    everywhere(|http, _| {
+        for view in ["jars", "fills"] {
+            for query in [
+                "/ID",
+                "?id=ID",
+                "?id[prefix]=ID",
+                "?id=ID&group[select]=count",
+            ] {
+                let [parked, absent] = ["acme!a", "acme!z"].map(|id| {
+                    let answer =
+                        http.send(&get("bob", &(view.to_owned() + &query.replace("ID", id))));
+                    (answer.status, answer.json()["lag"].take())
+                });
+                assert_eq!(parked, absent, "{view}{query}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_permission_on_a_column_that_is_not_shown_gives_no_empty_answer() {
+    let site = Secured::with_policy(&jar_policy(), |it| it);
+    let http = &mut site.node.client();
+    let with_owner = |column: &str| {
+        let columns = format!("{{id: \"text\", {column} cents: \"integer\"}}");
+        let jars = format!("jars: {{from: \"jar\", key: \"id\", columns: {columns}}},");
+        let is_replaced = |line: &&str| line.trim_start().starts_with("jars:");
+        let lines = MODULE
+            .lines()
+            .map(|it| if is_replaced(&it) { &*jars } else { it });
+        lines.collect::<Vec<_>>().join("\n")
+    };
+    let refuses = |http: &mut Client, status: u16, code: &str| {
+        for target in [
+            "jars",
+            "jars/globex!b",
+            &format!("jars?{SUM}"),
+            "shelves?page[with]=jar",
+            "shelves?group[select]=sum:jar.cents",
+        ] {
+            let answer = http.send_once(&get("bob", target));
+            assert_problem(&answer, status, code);
+            assert!(answer.text().contains("`owner`"), "{}", answer.text());
+        }
+    };
+    deploy(http, MODULE);
+    let filled = format!("jars?after={}", fill(http, "globex!b", "bob", 5));
+    assert_eq!(ids(&http.send(&get("bob", &filled))), ["globex!b"]);
+    let queries = json!({"q": "/v1/views/jars"});
+    let mut live = Live::send(
+        site.node.address,
+        &by("bob", live::request(&queries, &json!({}))),
+    );
+    live.expect("q", "/result/rows/0/cents", 5);
+    for column in ["owner: {type: \"text\", hidden: true},", ""] {
+        deploy(http, &with_owner(column));
+        refuses(http, 403, "forbidden");
+        await_status(http, "jars", "/state", "running");
+    }
+    live.expect("q", "/problem/code", "forbidden");
+    assert_eq!(ids(&http.send(&get("globex", "jars"))), ["globex!b"]);
+
+    // The pause keeps the rows that lack the column.
+    operate(http, "jars", "pause");
+    deploy(http, MODULE);
+    let answer = http.send_once(&get("bob", "jars"));
+    assert_problem(&answer, 503, "not-ready");
+    assert!(answer.text().contains("`owner`"), "{}", answer.text());
+    assert_eq!(http.send_once(&get("bob", "jars/globex!b")).status, 503);
+    operate(http, "jars", "resume");
+    live.expect("q", "/result/rows/0/cents", 5);
+}
+
+#[test]
+fn an_event_with_a_time_in_the_future_does_not_pass_a_bound_on_the_lag() {
+    let Some(clock) = FakeClock::create("the lag of events from the future") else {
+        return;
+    };
+    clock.set(3600);
+    let mut site = Secured::with_policy(&jar_policy(), |it| clock.given_to(it));
+    clock.clean_up_after(&site.node);
+    let http = &mut site.node.client();
+    park(http);
+    operate(http, "shelves", "pause");
+    fill(http, "globex!b", "bob", 1);
+    site.node.stop();
+    clock.set(0);
+    site.node = site.setup.start();
+    clock.clean_up_after(&site.node);
+    let http = &mut site.node.client();
+    await_status(http, "jars", "/whole", true);
+    for target in ["jars/acme!a", &format!("jars?{SUM}"), "shelves"] {
+        let answer = http.send_once(&within("1m", &get("root", target)));
+        assert_problem(&answer, 504, "view-behind");
+        assert!(
+            answer.json()["lag"]["seconds"].as_f64() > Some(60.0),
+            "{target}"
+        );
+    }
+}
+
+#[test]
+fn a_status_counts_the_skipped_events_that_the_rows_lack() {
+    everywhere(|http, _| {
+        fill(http, "acme!a", "ann", 1002);
+        client::expect_success(http, &within("0s", &get("globex", "fills")));
+        assert_eq!(operate(http, "fills", "dead-letters/skip")["skipped"], 2);
+        await_status(http, "fills", "/skipped_events", 2);
+        rebuild(http, "fills");
+        await_status(http, "fills", "/skipped_events", 2);
+        // The new code rebuilds the view, and takes all events.
+        deploy(http, &MODULE.replace("> 1000", "> 9000"));
+        await_status(http, "fills", "/skipped_events", 0);
     });
 }

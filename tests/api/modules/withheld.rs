@@ -73,6 +73,26 @@ fn a_column_that_becomes_hidden_is_gone_before_the_rebuild_ends() {
 }
 
 #[test]
+fn a_live_query_loses_a_column_that_its_paused_link_hides() {
+    on_both_stores(|store| {
+        let site = billing(store, STAFF);
+        site.row("staff/a", &charge(&site, "a", "secret", 7));
+        operate(&site, "staff", "pause");
+        // The cursor of the first result is beyond the paused view.
+        site.row("desks/b", &charge(&site, "b", "secret", 1));
+        let query = json!({"q": "/v1/views/desks?page[with]=of"});
+        let mut live = Live::open(site.node.address, &query);
+        live.expect("q", "/result/rows/0/of/person", "secret");
+
+        let hiding = "m.views.staff.columns.person = {type: 'text', hidden: true};
+            delete m.views.staff.links;";
+        site.deploy("bills", &bills(&format!("{STAFF} {hiding}")));
+        live.expect("q", "/result/rows/0/of", json!({"id": "a", "total": 7}));
+        live.expect("q", "/lag/outdated", true);
+    });
+}
+
+#[test]
 fn a_paused_view_serves_no_scoped_row_of_an_erased_aggregate() {
     on_both_stores(|store| {
         let mut site = billing(store, "");

@@ -215,6 +215,25 @@ fn unique_values_stay_taken_without_a_new_pass() {
 }
 
 #[test]
+fn a_standby_refuses_a_skip_as_a_standby() {
+    const LETTERS: &str = "/v1/projections/bill_totals/dead-letters";
+    let source = Site::source(1);
+    let standby = source.standby(4);
+    deploy(&source, "bills", BILLS);
+    let charge = json!({"person": "ada", "amount": 13});
+    source.ok(&command("bill", "a", "Charge", &charge));
+    standby.catch_up_with(&source);
+    standby.wait_for(LETTERS, "/dead_letters/0/aggregate_id", "a");
+    let letter = standby.get(LETTERS)["dead_letters"][0]["id"].take();
+    for target in [
+        format!("{LETTERS}/{letter}/skip"),
+        format!("{LETTERS}/skip"),
+    ] {
+        standby.assert_unavailable(&post(&target), "standby");
+    }
+}
+
+#[test]
 fn deployments_and_skips_reach_the_standby_and_can_be_continued_there() {
     const LETTERS: &str = "/v1/projections/bill_totals/dead-letters";
     let charge_and_skip = |site: &Site| {

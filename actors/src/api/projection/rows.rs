@@ -11,7 +11,7 @@ use super::row::{Key, Row, Value};
 use super::scope::owner_of;
 use super::state_rows::STATE_TABLE;
 use super::table::Table;
-use super::workspace::Workspace;
+use super::workspace::{CachedRow, Workspace};
 use super::{Handled, HandlerError};
 
 /// The most rows that one [`Rows::delete_where`] may delete. They are all deleted in one transaction.
@@ -72,6 +72,13 @@ impl<'a> Rows<'a> {
     pub(super) fn get_at(&mut self, at: usize, key: Key) -> Result<Option<Row>, HandlerError> {
         let key = self.key(at, key)?;
         self.cached(at, &key)
+    }
+
+    /// A row's values as they are stored.
+    pub(super) fn values_at(&mut self, at: usize, key: Key) -> Result<CachedRow, HandlerError> {
+        let key = self.key(at, key)?;
+        let known = self.workspace.look_up(at, &key);
+        known.cloned().ok_or_else(HandlerError::missing)
     }
 
     /// Reads a row from the cache. `key` must be in stored form. On a cache miss, requests the row and returns an

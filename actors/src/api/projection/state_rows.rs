@@ -7,6 +7,7 @@
 
 mod batch;
 pub(super) mod columns;
+pub(super) mod last_row;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -31,13 +32,13 @@ use crate::replay::rules::{DynState, Rules};
 
 /// The name of a state view's private table. Its two underscores avoid a clash with the terms tables, which are named
 /// `_COLUMN`.
-pub(super) const STATE_TABLE: &str = "__state";
+pub const STATE_TABLE: &str = "__state";
 
 const TIME_FORMS: &str = "the state's field must be an RFC 3339 time with `Z` or an offset (such as \
     2026-11-21T08:30:00Z) or integer epoch milliseconds, and no later than 9999-12-30T22:00:00Z";
 
 /// The private table in which a state view keeps each aggregate's state. The column `state` is a snapshot in base64,
-/// and `failure` says why the next events could not be folded.
+/// and `failure` says why the aggregate is parked.
 pub(super) fn state_table() -> Table {
     let table = Table::new(STATE_TABLE, "id").text("id");
     table.text("state").nullable().text("failure").nullable()
@@ -209,6 +210,11 @@ fn stored_row(rows: &mut Rows<'_>, id: &str) -> Result<Row, HandlerError> {
     Ok(stored.with("id", id))
 }
 
+/// Whether this row of the state table is that of a parked aggregate.
+fn is_parked(stored: &Row) -> bool {
+    matches!(stored.get("failure"), Some(Value::Text(_)))
+}
+
 impl StateEvent {
     /// Writes the aggregate's state and row. Folds the records, unless the result is given.
     fn write(&self, folded: Option<Folded>, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
@@ -217,7 +223,6 @@ impl StateEvent {
         if rows.is_looking_ahead() {
             return Ok(());
         }
-        rows.delete_at(0, id.into())?;
         let tables = rows.tables();
         let derived = self.derive(folded, &stored, &tables[0], meta);
         if let Some((handler, reporter)) = self.handler.cross_check.as_deref() {
@@ -230,17 +235,28 @@ impl StateEvent {
                 return Err(reporter.report().into());
             }
         }
-        let Derived { snapshot, row, .. } = match derived {
-            Ok(derived) => derived,
-            Err(HandlerError(Stop::Refused(reason))) => {
-                rows.put_at(states, stored.with("failure", &reason))?;
-                return Err(Stop::Refused(reason).into());
+        let (snapshot, written) = match derived {
+            Ok(Derived { snapshot, row, .. }) => {
+                (Some(snapshot), row.and_then(|row| put_row(rows, id, row)))
             }
-            Err(error) => return Err(error),
+            Err(error) => (None, Err(error)),
         };
-        let stored = stored.with("state", snapshot).with("failure", Value::Null);
+        let failure = match &written {
+            Ok(()) => None,
+            Err(HandlerError(Stop::Refused(reason))) => Some(reason),
+            Err(_) => return written,
+        };
+        if failure.is_some() {
+            self.withdraw_row(&stored, meta, rows)?;
+        } else if is_parked(&stored) {
+            last_row::set(rows, id, None)?;
+        }
+        let mut stored = stored.with("failure", failure);
+        if let Some(snapshot) = snapshot {
+            stored.set("state", snapshot);
+        }
         rows.put_at(states, stored)?;
-        row?.map_or(Ok(()), |row| rows.put_at(0, keyed(row, &tables[0], id)?))
+        written
     }
 
     fn derive(
@@ -380,6 +396,15 @@ fn unreadable(error: impl ToString) -> HandlerError {
     HandlerError::refused(format!(
         "the stored state cannot be read, so rebuild the view: {error}"
     ))
+}
+
+/// Writes an aggregate's row, or deletes it.
+fn put_row(rows: &mut Rows<'_>, id: &str, row: Option<Row>) -> Handled {
+    let Some(row) = row else {
+        return rows.delete_at(0, id.into());
+    };
+    let row = keyed(row, &rows.tables()[0], id)?;
+    rows.put_at(0, row)
 }
 
 /// The row with the aggregate's id as its key.

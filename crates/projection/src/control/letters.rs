@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::request::FailureKind;
 use serde::Serialize;
 
 use crate::pipeline::projector::{ProjectorError, ProjectorMessage, Reply};
@@ -132,6 +133,11 @@ impl Views {
                 parked: None,
                 reason: Some(error.to_string()),
             }),
+            Err(ProjectorError::Unrecorded(failure))
+                if matches!(failure.kind, FailureKind::Standby | FailureKind::Sealed) =>
+            {
+                Err(OperationError::NotServing(failure))
+            }
             Err(ProjectorError::Store(error)) => Err(match Arc::try_unwrap(error) {
                 Ok(error) => self.operation_error(error),
                 Err(error) => OperationError::Away {

@@ -52,6 +52,8 @@ pub struct ProjectionStatus {
     pub events_per_second: f64,
     /// The number of aggregates with a dead letter.
     pub dead_letters: u64,
+    /// The number of events that operators have skipped, and that the rows therefore lack.
+    pub skipped_events: u64,
     /// The rebuild in progress, if any.
     pub rebuild: Option<RebuildStatus>,
     /// The progress of each shard.
@@ -138,6 +140,7 @@ impl Views {
         };
         let first_code = live.notes.lock().as_ref().map(|it| it.first_code);
         let comparison = live.notes.lock().as_ref().and_then(|it| it.comparison);
+        let skipped_events = live.notes.lock().as_ref().map_or(0, |it| it.skipped);
         let shards: Vec<ShardStatus> = live
             .by_shard()
             .map(|(shard, progress)| ShardStatus {
@@ -184,6 +187,7 @@ impl Views {
                 entry.rate.load(std::sync::atomic::Ordering::Relaxed),
             ),
             dead_letters: live.letters.load(std::sync::atomic::Ordering::Relaxed),
+            skipped_events,
             rebuild: rebuild.map(|rebuild| self.rebuild_status(&rebuild)),
             shards,
             kept_rows: first_code.is_some_and(|code| code < entry.definition().kept_rows()),

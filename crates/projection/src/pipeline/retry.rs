@@ -118,6 +118,8 @@ pub(super) struct Attempt<'a> {
     until: u64,
     /// Whether the retry is in the log.
     is_recorded: bool,
+    /// Whether the skip is stored, which happens with the first page.
+    has_skipped: bool,
     /// The next event's sequence number.
     sequence: u64,
     handled: u64,
@@ -146,6 +148,7 @@ impl<'a> Attempt<'a> {
             letter,
             until,
             is_recorded: false,
+            has_skipped: false,
             handled: 0,
             parked: None,
         }
@@ -275,6 +278,9 @@ impl<'a> Attempt<'a> {
         let update = &mut self.set.update;
         if has_moved && differs && self.is_recorded {
             update.notes.push(Note::HasRetries);
+        }
+        if self.retry.is_skip && !std::mem::replace(&mut self.has_skipped, true) {
+            update.notes.push(Note::Skipped(1));
         }
         update.letters.push((self.retry.stream.clone(), letter));
         (update.is_out_of_turn, update.is_urgent) = (done > 0, true);

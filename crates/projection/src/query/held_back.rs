@@ -3,13 +3,17 @@
 //! Only in a scoped view can an aggregate be ruled out, since any handler may write any shared row. A view without
 //! parked events is never asked.
 //!
-//! Invariant: parked events are read before the rows, or in their snapshot, so a retry in between can only make the lag
-//! too large.
+//! Invariants: parked events are read before the rows, or in their snapshot, so a retry in between can only make the lag
+//! too large. No choice of keys tells a reader whether an aggregate whose rows are hidden from it is parked.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use phalanx_actors::names::StreamName;
-use phalanx_actors::projection::{ColumnType, Dialect, Table, Value, owner_of, quoted};
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::projection::{
+    ColumnType, Dialect, LAST_ROW_SUFFIX, STATE_TABLE, Table, Value, owner_of, quoted,
+    read_last_row,
+};
+use phalanx_actors::replay::ports::Clock;
 use phalanx_base::timeline::events_between;
 
 use super::links::LinkGrants;
@@ -32,6 +36,43 @@ pub(super) struct Reach<'a> {
     /// A key must be in each of these.
     keys: Vec<Keys>,
     visible: Option<&'a Predicate>,
+}
+
+impl<'a> Reach<'a> {
+    /// The reader's permissions, if they are on another column than the key.
+    fn by_column(&self) -> Option<&'a Predicate> {
+        self.visible.filter(|it| it.keys().is_none())
+    }
+}
+
+/// Sums up groups of parked events.
+#[derive(Debug, Default)]
+struct Tally {
+    /// Still without `events`.
+    held: HeldBack,
+    /// The position of each shard's first parked event.
+    first: BTreeMap<ShardId, u64>,
+}
+
+impl Tally {
+    /// `shows` tells whether the reader may see a last valid row.
+    fn add(
+        &mut self,
+        mut group: Fields,
+        clock: &dyn Clock,
+        shows: impl Fn(&str) -> bool,
+    ) -> Result<(), sqlx::Error> {
+        let (shard, position) = (group.number_u32()?, group.number()?);
+        let first = self.first.entry(shard).or_insert(position);
+        *first = position.min(*first);
+        let aggregates = group.number()?;
+        let oldest = age(group.integer()?, clock).max(age(group.integer()?, clock));
+        if aggregates > 0 && group.text_if_any().is_none_or(|row| shows(&row)) {
+            self.held.aggregates += aggregates;
+            self.held.seconds = self.held.seconds.max(oldest.as_secs_f64());
+        }
+        Ok(())
+    }
 }
 
 impl Views {
@@ -86,26 +127,30 @@ impl Views {
         let named: Vec<&StreamName> = named.iter().collect();
         let parked = dead_letters::among(connection.reborrow(), build.id, &named, self.is_shared());
         let parked = Box::pin(parked).await.map_err(|error| self.failed(error))?;
-        let mut shared = HeldBack::default();
-        if !table.is_scoped() {
-            let all = Reach::default();
-            shared = Box::pin(self.held_back(connection.reborrow(), build, reached, all)).await?;
-        }
-        let mut found = Vec::with_capacity(lookups.len());
+        let (mut all, mut found) = (None, Vec::with_capacity(lookups.len()));
         for PendingLookup { key, options, .. } in lookups {
             let is_named = parked.iter().any(|it| it.id() == owner_of(key));
-            let mut held = shared;
+            let visible = options.visible.as_ref().map(|it| it.predicate(table));
+            let reach = Reach {
+                keys: vec![Keys {
+                    values: vec![key.into()],
+                    prefixes: Vec::new(),
+                }],
+                visible: visible.as_ref(),
+            };
+            let (is_by_column, mut held) = (reach.by_column().is_some(), HeldBack::default());
             if is_named && table.is_scoped() {
-                let visible = options.visible.as_ref().map(|it| it.predicate(table));
-                let reach = Reach {
-                    keys: vec![Keys {
-                        values: vec![key.into()],
-                        prefixes: Vec::new(),
-                    }],
-                    visible: visible.as_ref(),
-                };
-                held =
-                    Box::pin(self.held_back(connection.reborrow(), build, reached, reach)).await?;
+                held = Box::pin(self.within(connection.reborrow(), build, reached, &reach)).await?;
+            }
+            if all.is_none() && (is_by_column || !table.is_scoped()) {
+                let whole = Reach::default();
+                let read = self.within(connection.reborrow(), build, reached, &whole);
+                all = Some(Box::pin(read).await?);
+            }
+            match all {
+                Some(all) if !table.is_scoped() => held = all,
+                Some(all) if is_by_column => held.events = all.events,
+                _ => {}
             }
             found.push((held, is_named));
         }
@@ -120,14 +165,34 @@ impl Views {
         reached: &Reached,
         reach: Reach<'_>,
     ) -> Result<HeldBack, ViewError> {
+        let mut held = Box::pin(self.within(connection.reborrow(), build, reached, &reach)).await?;
+        if reach.by_column().is_some() && !reach.keys.is_empty() {
+            let whole = Reach::default();
+            let all = Box::pin(self.within(connection, build, reached, &whole)).await?;
+            held.events = all.events;
+        }
+        Ok(held)
+    }
+
+    /// Like [`Self::held_back`], but the keys also limit `events`, which counts hidden aggregates too.
+    async fn within(
+        &self,
+        mut connection: Connection<'_>,
+        build: &Build,
+        reached: &Reached,
+        reach: &Reach<'_>,
+    ) -> Result<HeldBack, ViewError> {
         let table = view_table(build)?;
         let (mut filter, mut bound) = (Filter::new(self.dialect(), build), Vec::new());
-        let mut is_hidden = "FALSE".to_owned();
+        let (mut is_hidden, mut last_row) = ("FALSE".to_owned(), "CAST(NULL AS TEXT)".to_owned());
         if let (true, Some(kind)) = (table.is_scoped(), self.source_types(build)?.first()) {
-            let granted = reach.visible.and_then(Predicate::keys);
-            if let (Some(visible), None) = (reach.visible, &granted) {
-                is_hidden = filter.hides(table, build, kind, visible, &mut bound);
+            let has_states = build.tables.iter().any(|it| it.name == STATE_TABLE);
+            match reach.by_column() {
+                Some(_) if has_states => last_row = filter.last_row(build, kind),
+                Some(visible) => is_hidden = filter.hides(table, build, kind, visible, &mut bound),
+                None => {}
             }
+            let granted = reach.visible.and_then(Predicate::keys);
             for keys in reach.keys.iter().chain(&granted) {
                 filter.require_owner(kind, keys);
             }
@@ -135,33 +200,31 @@ impl Views {
         bound.extend(&filter.values);
         // A state's parked event is replaced by each later one that fails, and only `parked_us` stays.
         let text = format!(
-            "SELECT shard, min(position), count(since), coalesce(min(since), 0) FROM (\
-             SELECT shard, position, \
+            "SELECT shard, min(position), count(since), coalesce(min(since), 0), coalesce(max(since), 0), last_row \
+             FROM (SELECT shard, position, {last_row} AS last_row, \
              CASE WHEN {is_hidden} THEN NULL WHEN parked_us < time_us THEN parked_us ELSE time_us END AS since \
-             FROM phalanx_dead_letters WHERE {}) AS parked GROUP BY shard",
+             FROM phalanx_dead_letters WHERE {}) AS parked GROUP BY shard, last_row",
             filter.conditions.join(" AND ")
         );
-        let shards = connection
-            .rows(text, bound, &[ColumnType::Integer; 4])
-            .await;
-        let held = shards.and_then(|shards| self.sum_up(shards, reached));
-        held.map_err(|error| self.store_error(error))
-    }
-
-    fn sum_up(&self, shards: Vec<Vec<Value>>, reached: &Reached) -> Result<HeldBack, sqlx::Error> {
-        let mut held = HeldBack::default();
-        for row in shards {
-            let mut fields = Fields::of(row);
-            let (shard, first) = (fields.number_u32()?, fields.number()?);
-            let (aggregates, since_us) = (fields.number()?, fields.integer()?);
+        let mut types = vec![ColumnType::Integer; 5];
+        types.push(ColumnType::Text);
+        let shows = |stored: &str| {
+            let row = reach.visible.zip(read_last_row(table, stored));
+            row.is_none_or(|(visible, row)| visible.accepts(&row))
+        };
+        let (mut tally, mut added) = (Tally::default(), Ok(()));
+        let mut take = |row: Vec<Value>| {
+            added = tally.add(Fields::of(row), &*self.0.clock, shows);
+            added.is_ok()
+        };
+        let read = connection.each(text, bound, &types, &mut take).await;
+        read.and(added).map_err(|error| self.store_error(error))?;
+        let mut held = tally.held;
+        for (shard, first) in tally.first {
             let before = first.saturating_sub(1);
-            let events = events_between(&*self.0.feed, shard, before, reached.offset(shard));
-            held.events += events.max(aggregates);
-            if aggregates > 0 {
-                held.aggregates += aggregates;
-                held.seconds = (held.seconds).max(age(since_us, &*self.0.clock).as_secs_f64());
-            }
+            held.events += events_between(&*self.0.feed, shard, before, reached.offset(shard));
         }
+        held.events = held.events.max(held.aggregates);
         Ok(held)
     }
 
@@ -213,6 +276,24 @@ impl Filter {
         self.conditions.push(any_of(&terms));
     }
 
+    /// The id of a dead letter's aggregate, whose type is `kind`.
+    fn id(&self, kind: &str) -> String {
+        let (stream, start) = ("phalanx_dead_letters.stream", kind.len() + 2);
+        match self.dialect {
+            // SQLite's text functions stop at the NUL behind the type.
+            Dialect::Sqlite => format!("CAST(substr(CAST({stream} AS BLOB), {start}) AS TEXT)"),
+            Dialect::Postgres => format!("substr({stream}, {start})"),
+        }
+    }
+
+    /// The last valid row of a dead letter's aggregate in a view of states, or null.
+    fn last_row(&self, build: &Build, kind: &str) -> String {
+        let (states, id) = (quoted(&build.stored_as(STATE_TABLE)), self.id(kind));
+        format!(
+            "(SELECT failure FROM {states} AS states WHERE states.id = {id} || '{LAST_ROW_SUFFIX}')"
+        )
+    }
+
     /// The condition that a dead letter's aggregate has rows, and that the reader may see none of them.
     fn hides<'a>(
         &self,
@@ -222,12 +303,7 @@ impl Filter {
         visible: &'a Predicate,
         bound: &mut Vec<&'a Value>,
     ) -> String {
-        let (stream, start) = ("phalanx_dead_letters.stream", kind.len() + 2);
-        let id = match self.dialect {
-            // SQLite's text functions stop at the NUL behind the type.
-            Dialect::Sqlite => format!("CAST(substr(CAST({stream} AS BLOB), {start}) AS TEXT)"),
-            Dialect::Postgres => format!("substr({stream}, {start})"),
-        };
+        let id = self.id(kind);
         let [rows, key] = [&*build.stored_as(&table.name), &*table.key].map(quoted);
         // `0` follows the slash.
         let owned = format!(

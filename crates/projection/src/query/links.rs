@@ -96,7 +96,7 @@ impl<'a> LinkedRows<'a> {
             column: column_at(table, link.column).ok_or(ViewError::Unknown)?,
             layout: Layout::of(target),
             sql: TableSql::new(target, views.dialect(), &build.stored_as(&target.name)),
-            visible: filter.map(|filter| filter.predicate(target)),
+            visible: filter.map(|it| it.resolve(target)).transpose()?,
             is_stale: views.coverage(link.view) == Some(Coverage::Stale),
             loaded: HashMap::new(),
         })

@@ -116,7 +116,7 @@ impl Views {
         let build = builds.get(view)?;
         let table = view_table(build)?;
         let mut selection = parse(entry, build, pairs)?;
-        selection.visible = access.rows.map(|filter| filter.predicate(table));
+        selection.visible = access.rows.map(|it| it.resolve(table)).transpose()?;
         let mut links = Vec::new();
         for link in followed(table, &selection) {
             links.push(LinkedRows::new(self, builds, table, link, grants)?);

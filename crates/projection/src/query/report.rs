@@ -301,7 +301,7 @@ impl Views {
             view_table(builds.get(name)?).cloned()
         })?;
         let table = view_table(build)?;
-        selection.visible = access.rows.map(|filter| filter.predicate(table));
+        selection.visible = access.rows.map(|it| it.resolve(table)).transpose()?;
 
         // SQLite only: begin a transaction, and let large sorts spill to disk. A PostgreSQL session already does both.
         if !self.is_shared() {

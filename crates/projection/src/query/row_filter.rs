@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::selection::{column_at, is_text, parse_value};
 use crate::state::build::{BuildId, stored_as};
 use crate::state::changes::{Noted, Visibility};
+use crate::state::error::ViewError;
 use crate::store::sql::placeholders;
 
 /// Accepts the rows that match any of these column filters. Sent between nodes as JSON.
@@ -60,6 +61,29 @@ impl RowFilter {
     pub(crate) fn predicate(&self, table: &Table) -> Predicate {
         let conditions = self.0.iter().filter_map(|filter| filter.condition(table));
         Predicate(conditions.collect())
+    }
+
+    /// [`Self::predicate`] after [`Self::require_column`].
+    pub(crate) fn resolve(&self, table: &Table) -> Result<Predicate, ViewError> {
+        self.require_column(table)?;
+        Ok(self.predicate(table))
+    }
+
+    /// Fails if `table` shows none of the filter's columns, lest the reader take an empty answer for the truth.
+    pub(crate) fn require_column(&self, table: &Table) -> Result<(), ViewError> {
+        let is_shown = |it: &ColumnFilter| column_at(table, &it.column).is_some();
+        match self.0.first() {
+            Some(ColumnFilter { column, .. }) if !self.0.iter().any(is_shown) => {
+                Err(ViewError::Away {
+                    reason: format!(
+                        "the caller's permission is on the column `{column}`, which the present rows of `{}` do not \
+                         show; a rebuild or a deployment may be under way",
+                        table.name
+                    ),
+                })
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -269,6 +269,7 @@ impl Views {
             self.require(&pending.options.after, &build, &reached)?;
             let values = key.and_then(|key| found.get(&key));
             let visible = pending.options.visible.as_ref();
+            visible.map_or(Ok(()), |it| it.require_column(table))?;
             let visible = visible.filter(|_| held.aggregates > 0 || !pending.options.hides_later);
             let values =
                 values.filter(|row| visible.is_none_or(|it| it.predicate(table).accepts(row)));

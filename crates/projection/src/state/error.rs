@@ -2,6 +2,7 @@
 
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_actors::request::Failure;
 
 use super::lag::Lag;
 
@@ -187,6 +188,9 @@ pub enum OperationError {
     /// A rebuild is already running.
     #[error("the projection is already being rebuilt")]
     Rebuilding,
+    /// The cluster is a standby or sealed, so it cannot record a retry or a skip.
+    #[error("{0}")]
+    NotServing(Failure),
     /// The database of read models is unavailable.
     #[error("the operation is not possible now: {reason}")]
     Away {

@@ -85,10 +85,11 @@ impl HeldBack {
     }
 }
 
-/// How long ago `time_us` was.
+/// How long ago `time_us` was. A time in the future comes from a clock that was wrong by at least that distance, so its
+/// age is unknown. The distance then stands for the age, lest an old event pass for a new one.
 pub(crate) fn age(time_us: i64, clock: &dyn Clock) -> Duration {
     let since_us = clock.now().as_microsecond().saturating_sub(time_us);
-    Duration::from_micros(since_us.max(0).unsigned_abs())
+    Duration::from_micros(since_us.unsigned_abs())
 }
 
 /// A snapshot of a build's offsets.
@@ -137,7 +138,7 @@ impl Reached {
     /// the offsets counts as missing, even if the rows include it.
     pub(crate) fn lag(&self, build: &Build, feed: &dyn Feed, clock: &dyn Clock) -> Lag {
         let mut events = 0;
-        let mut oldest_us: Option<i64> = None;
+        let mut waiting = Duration::ZERO;
         for ((shard, progress), reached) in build.by_shard().zip(&self.offsets) {
             let behind = events_between(feed, shard, *reached, feed.committed_position(shard));
             if behind == 0 {
@@ -153,9 +154,8 @@ impl Reached {
                     next.first().map(|record| record.time_us)
                 })
             });
-            oldest_us = oldest_us.into_iter().chain(decided_us).min();
+            waiting = waiting.max(decided_us.map_or(Duration::ZERO, |it| age(it, clock)));
         }
-        let waiting = oldest_us.map_or(Duration::ZERO, |oldest_us| age(oldest_us, clock));
         Lag {
             events,
             seconds: waiting.max(feed.isolated_for()).as_secs_f64(),

@@ -129,6 +129,9 @@ pub(crate) struct Report {
     /// The change in the total number of dead letters, and in the number of those whose events are too new to read.
     pub(crate) letters: [i64; 2],
     pub(crate) notes: Vec<Note>,
+    /// Stands for a [`Note::Skipped`], which release 0.6.0 could not read.
+    #[serde(default, skip_serializing_if = "super::notes::is_zero")]
+    pub(crate) skipped: u64,
     pub(crate) picks: Vec<(Slot, Pick)>,
     pub(crate) purges: Purges,
 }

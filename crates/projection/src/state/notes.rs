@@ -24,6 +24,9 @@ pub(crate) struct BuildNotes {
     /// Whether a dead-letter retry recorded in the log has skipped an event or applied it out of order. New code might
     /// handle that event normally, and so produce different rows.
     pub(crate) has_retries: bool,
+    /// The number of events that skips have left out of the rows.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) skipped: u64,
     /// The event time that a time-ordered view reached while it was skipping an unreadable shard. Older events that the
     /// shard delivers later are out of order.
     pub(crate) passed_us: Option<i64>,
@@ -56,6 +59,10 @@ pub(crate) struct BuildNotes {
     /// other fields do not have to read it.
     #[serde(skip)]
     pub(crate) sample: Option<Arc<Sample>>,
+}
+
+pub(super) fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// What is known of rows that another binary wrote.
@@ -98,6 +105,8 @@ impl RuntimeVersion {
 pub(crate) enum Note {
     Code(u64),
     HasRetries,
+    /// Further events were left out. A `Report` stores their number apart from its notes.
+    Skipped(u64),
     Passed(Option<i64>),
     NeedsRebuild,
     /// The view's tables have stopped updating. Outdated tables are never delegated to other nodes, so this never
@@ -132,6 +141,7 @@ impl BuildNotes {
         match note {
             Note::Code(code) => (self.code, self.runtime) = (Some(code), RuntimeVersion::default()),
             Note::HasRetries => self.has_retries = true,
+            Note::Skipped(events) => self.skipped += events,
             Note::Passed(time_us) => self.passed_us = time_us,
             Note::MergedOnStandby => self.has_merged_on_standby = true,
             Note::NeedsRebuild => self.needs_rebuild = true,

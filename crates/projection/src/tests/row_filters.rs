@@ -137,8 +137,14 @@ async fn pages_and_changes_show_the_same_rows(mut world: World) {
             vec!["a:1", "a:2", "a=", "d"],
         ),
         (vec![by("number", &["2", "two"], &["1"])], vec!["a:2"]),
-        (vec![by("secret", &["s"], &[""])], vec![]),
-        (vec![by("colour", &["acme"], &[""])], vec![]),
+        (
+            vec![by("secret", &["s"], &[""]), by("id", &["e"], &[])],
+            vec!["e"],
+        ),
+        (
+            vec![by("colour", &["acme"], &[""]), by("id", &["e"], &[])],
+            vec!["e"],
+        ),
         (vec![], vec![]),
         (vec![many], vec!["d"]),
     ];

@@ -36,7 +36,7 @@ pub(super) fn restrict(
     let need = Need::View(view);
     let granted = granted(app, caller, view);
     if granted.is_empty() {
-        return check(app, caller, need);
+        return require_all(app, caller, view);
     }
     if permission == Permission::ViewRow {
         if !caller.may(need) {
@@ -115,7 +115,7 @@ pub(super) fn restrict_links(
         claims::require_read(caller, Need::View(target))?;
         let filter = visible_rows(app, caller, target);
         if filter.as_ref().is_some_and(|it| it.0.is_empty()) {
-            check(app, caller, Need::View(target))?;
+            require_all(app, caller, target)?;
         }
         grants.insert(target.clone(), filter);
     }
@@ -123,11 +123,28 @@ pub(super) fn restrict_links(
     Ok(())
 }
 
-/// One filter for each column that the caller's permissions for `view` name.
+/// Fails unless a caller without a usable row filter may read all rows of `view`.
+fn require_all(app: &App, caller: &Caller, view: &str) -> Result<(), Box<Problem>> {
+    check(app, caller, Need::View(view)).map_err(|problem| {
+        let Some((column, _)) = caller.row_filters(view).into_iter().next() else {
+            return problem;
+        };
+        Box::new(problem.and(&format!(
+            "its permission is on the column `{column}`, which the view hides or lacks, so show that column or \
+             change the policy"
+        )))
+    })
+}
+
+/// One filter for each column that the caller's permissions for `view` name. A permission on a column that the view does
+/// not show grants nothing.
 fn granted(app: &App, caller: &Caller, view: &str) -> Vec<ColumnFilter> {
+    let served = app.served();
+    let table = served.view(view).and_then(|it| it.tables.first());
     let columns = caller.row_filters(view).into_iter();
     columns
-        .map(|(column, matches)| column_filter(&app.served(), view, column, matches))
+        .filter(|(column, _)| table.is_none_or(|it| it.shown().any(|shown| shown.name == *column)))
+        .map(|(column, matches)| column_filter(&served, view, column, matches))
         .collect()
 }
 

@@ -345,6 +345,7 @@ impl From<OperationError> for Box<Problem> {
             OperationError::Unknown => Code::UnknownView,
             OperationError::NoLetter => Code::NotFound,
             OperationError::Rebuilding => Code::RebuildRunning,
+            OperationError::NotServing(failure) => return Self::new(failure.into()),
             OperationError::Away { .. } => Code::NotReady,
             OperationError::Store(ref error) if error.is_full() => Code::StorageFull,
             OperationError::Store(_) => Code::Internal,

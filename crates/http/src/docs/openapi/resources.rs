@@ -73,6 +73,8 @@ fn add_projections(components: &mut Components) {
         "moving_to": {"type": "string", "description": "The store that the view is being moved to. It takes over \
             the queries once it has caught up."},
         "whole": {"type": "boolean", "description": "Whether the view has caught up on this node."},
+        "skipped_events": {"type": "integer", "description": "How many events the rows lack, because operators have \
+            skipped them."},
         "kept_rows": {"type": "boolean", "description": "Present while the view has rows that a deployment with \
             `keep_rows` did not rebuild."},
         "skip_refusal": {"type": "string", "description": "Present if the view has parked events and cannot skip them. \

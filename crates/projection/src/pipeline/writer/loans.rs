@@ -13,6 +13,7 @@ use crate::pipeline::work::{Batch, LoanWork};
 use crate::state::build::Build;
 use crate::state::error::StoreError;
 use crate::state::loan::{Loan, Report};
+use crate::state::notes::Note;
 use crate::store::postgres::loans::PAGE_REPORTS;
 
 impl Writer {
@@ -168,7 +169,12 @@ impl Writer {
         };
         for Batch { update, .. } in batches {
             report.moves.extend(&update.moves);
-            report.notes.append(&mut update.notes);
+            for note in update.notes.drain(..) {
+                match note {
+                    Note::Skipped(events) => report.skipped += events,
+                    note => report.notes.push(note),
+                }
+            }
             report.picks.extend(std::mem::take(&mut update.picks).0);
             report.purges.merge(&update.purges);
             if update.is_out_of_turn {

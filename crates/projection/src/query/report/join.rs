@@ -111,7 +111,7 @@ impl Join {
             error => error,
         })?;
         let mut visible = Selection::parse(&table, 0, &[])?;
-        visible.visible = permitted.map(|filter| filter.predicate(&table));
+        visible.visible = permitted.map(|it| it.resolve(&table)).transpose()?;
         if let Some(filtered) = filtered.as_mut().filter(|it| !it.accepts_missing_row()) {
             filtered.visible.clone_from(&visible.visible);
         }

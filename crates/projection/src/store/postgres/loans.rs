@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use crate::state::build::BuildId;
 use crate::state::error::StoreError;
 use crate::state::loan::{Borrowed, Loan, Offer, Report, SessionId};
+use crate::state::notes::Note;
 use crate::state::purges::Purges;
 use crate::state::stored::OffsetMove;
 use crate::store::fields::Fields;
@@ -164,8 +165,11 @@ impl Store {
             "DELETE FROM phalanx_reports WHERE id = ANY(ARRAY(SELECT id FROM phalanx_reports ORDER BY id \
              LIMIT {PAGE_REPORTS})) RETURNING id, report"
         );
-        let reports: Vec<Report> = self.decoded(&text).await?.into_values().collect();
-        for report in &reports {
+        let mut reports: Vec<Report> = self.decoded(&text).await?.into_values().collect();
+        for report in &mut reports {
+            if report.skipped > 0 {
+                report.notes.push(Note::Skipped(report.skipped));
+            }
             if !report.notes.is_empty() {
                 let mut notes = self.build_notes(report.build).await?;
                 for note in &report.notes {

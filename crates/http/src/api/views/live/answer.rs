@@ -6,6 +6,7 @@ use bytes::Bytes;
 use phalanx_projection::{HeldBack, LiveCursor};
 use tokio::time::Instant;
 
+use super::source::Source;
 use crate::api::views::etag;
 use crate::request::buffers::Buffers;
 use crate::response::problem::Problem;
@@ -18,6 +19,7 @@ pub(super) struct Answer {
     pub(super) hash: u128,
     pub(super) cursor: LiveCursor,
     pub(super) is_outdated: bool,
+    pub(super) source: Source,
     held: Option<HeldBack>,
     read_at: Instant,
 }
@@ -32,6 +34,7 @@ impl Answer {
         cursor: LiveCursor,
         is_outdated: bool,
         held: Option<HeldBack>,
+        source: Source,
         buffers: &Arc<Buffers>,
     ) -> Result<Self, Problem> {
         // A JSON column may have line breaks between its tokens, which would cut the server-sent event short.
@@ -43,6 +46,7 @@ impl Answer {
             hash: etag::hash(&body),
             cursor,
             is_outdated,
+            source,
             held,
             read_at: Instant::now(),
         })

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::answer::Answer;
 use super::request::Target;
+use super::source::Source;
 use super::topic::{Snapshot, Subscription};
 use crate::api::access::claims::watch::ClaimWatch;
 use crate::api::access::failures;
@@ -44,6 +45,7 @@ pub(super) struct Subscriber {
     sent: Sent,
     /// The lower bound of the last cursor sent to the client: the client's result reflects all events up to here.
     sent_offsets: Offsets,
+    sent_source: Option<Source>,
     sent_health: Health,
     sent_following: bool,
     /// When the wait for a fresh enough result began.
@@ -62,6 +64,7 @@ impl Subscriber {
             subscription: Err(ViewError::Unknown.into()),
             sent: Sent::Nothing,
             sent_offsets: Offsets::default(),
+            sent_source: None,
             sent_health: Health::default(),
             sent_following: true,
             waiting_since: None,
@@ -102,14 +105,14 @@ impl Subscriber {
         let is_known = answer
             .as_ref()
             .is_some_and(|it| self.sent == Sent::Answer(it.hash));
-        let answer = answer.filter(|it| it.cursor.lower.covers(&self.target.floor));
+        let answer = answer.filter(|it| self.is_fresh(it));
         self.waiting_since = match is_known || answer.is_some() {
             true => None,
             false => self.waiting_since.or_else(|| Some(Instant::now())),
         };
         // `is_outdated` must describe the result that the client has, which may be from before the view was rebuilt.
-        health.is_outdated =
-            (answer.as_ref()).map_or(self.sent_health.is_outdated, |it| it.is_outdated);
+        let was_outdated = self.sent_health.is_outdated || health.is_outdated;
+        health.is_outdated = (answer.as_ref()).map_or(was_outdated, |it| it.is_outdated);
         match answer {
             Some(answer) if !is_known => self.result(app, answer, health),
             _ if may_send_status => {
@@ -118,6 +121,19 @@ impl Subscriber {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// Whether a result is at least as recent as the client's.
+    ///
+    /// Outdated rows may never reach the floor, which a view that is further ahead has set, yet the client's result may
+    /// show a column that they now hide. A later result of the same member is no older in any view, so it will do.
+    fn is_fresh(&self, answer: &Answer) -> bool {
+        let LiveCursor { lower, upper } = &answer.cursor;
+        lower.covers(&self.target.floor)
+            || (answer.is_outdated
+                && self.sent_source == Some(answer.source)
+                && lower.covers(&self.sent_offsets)
+                && upper.covers(&self.target.floor))
     }
 
     fn snapshot(&self) -> Result<Snapshot, Box<Problem>> {
@@ -152,6 +168,7 @@ impl Subscriber {
 
     fn result(&mut self, app: &App, answer: Answer, health: Health) -> Vec<Bytes> {
         (self.sent, self.sent_health) = (Sent::Answer(answer.hash), health);
+        self.sent_source = Some(answer.source);
         let (cursor, lag) = (self.advance(answer.cursor), lag_of(health));
         let Some((before, after)) = answer.around_lag else {
             let missing = Problem::from(ViewError::NoRow {

@@ -189,6 +189,7 @@ impl Topic {
             result.cursor,
             result.is_outdated,
             result.held,
+            source,
             &self.app.live.buffers,
         )?;
         Ok((answer, result.interest))

@@ -34,7 +34,7 @@
  *
  * @typedef {{percent: number, events_left: number, seconds_left: number | null, failure?: string}} Rebuild
  * @typedef {{name: string, description: string, state: string, whole?: boolean, lag: Lag, events_per_second: number, dead_letters: number,
- *   rebuild: Rebuild | null, kept_rows?: boolean, skip_refusal?: string, store?: string, moving_to?: string,
+ *   rebuild: Rebuild | null, kept_rows?: boolean, skipped_events?: number, skip_refusal?: string, store?: string, moving_to?: string,
  *   shards: {shard: number, committed: number, failure?: string, node?: number | null}[]}} Projection
  * @typedef {{name?: string, standing: {state: string, reason?: string}}} ViewStore
  * @typedef {{store: ViewStore | null, stores?: ViewStore[], projections: Projection[], unavailable?: {name: string, reason: string}[]}} Projections

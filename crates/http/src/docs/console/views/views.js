@@ -50,6 +50,11 @@ function placement(projection) {
     nodes.map((node) => chip(`Node ${node}`, node)), nodes.length > 0 && chip("No node", null));
 }
 
+/** A view's status leaves its parked events out of its lag. @param {Projection} projection */
+function viewLag(projection) {
+  return projection.dead_letters && !projection.lag.events ? "held back by parked events" : lag(projection.lag);
+}
+
 async function list() {
   if (!may("operate")) return table(["View"], viewNames().map((name) => [title(name)]));
   /** @type {Projections} */
@@ -59,7 +64,7 @@ async function list() {
     unavailable.map(({ name, reason }) => notice("bad", `View ${name} is unavailable: ${reason}`)),
     table(["View", ...(hasStores ? ["Store"] : []), "State", "Lag", "Events/s", "Parked"], projections.map((one) => [
       title(one.name), ...(hasStores ? [storeOf(one)] : []),
-      [stateBadge(one), one.kept_rows && [" ", badge("warn", "kept rows")]], lag(one.lag), compact(one.events_per_second), alarm(one.dead_letters)])),
+      [stateBadge(one), one.kept_rows && [" ", badge("warn", "kept rows")]], viewLag(one), compact(one.events_per_second), alarm(one.dead_letters)])),
   ];
 }
 
@@ -98,11 +103,12 @@ async function operations(name, chosen) {
       state === "paused" ? action("Resume", order("resume", "is running")) : action("Pause", order("pause", "is paused")),
       !rebuild && action("Rebuild", order("rebuild", "is being rebuilt"), { ask: { title: `Rebuild ${name}?`, text, verb: "Rebuild" } }),
     ],
-    stats([["State", stateBadge(projection)], ["Lag", lag(projection.lag)], ["Events/s", compact(projection.events_per_second)], ["Parked", alarm(projection.dead_letters)]]),
+    stats([["State", stateBadge(projection)], ["Lag", viewLag(projection)], ["Events/s", compact(projection.events_per_second)], ["Parked", alarm(projection.dead_letters)]]),
     placement(projection),
     rebuild && h("div", {}, h("progress", { max: 100, value: rebuild.percent, "aria-label": "Rebuild" }),
       h("small", {}, `${count(rebuild.events_left, "event")} left`, rebuild.seconds_left !== null && `, about ${duration(rebuild.seconds_left)}`)),
     projection.kept_rows && notice("warn", "A deployment has kept rows that earlier code wrote. They may differ from a replay until the view is rebuilt."),
+    projection.skipped_events ? notice("warn", `The rows lack ${count(projection.skipped_events, "skipped event")}.`) : null,
     [...failures].map((reason) => notice("bad", reason))),
     parkedCard("Parked events", target, letters.dead_letters, projection.dead_letters, (verb) => attemptAll(target, node, verb), projection),
   ];
