@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use harness::client::expect_success;
 use harness::cluster::SOON;
@@ -15,11 +16,13 @@ use super::{SHARDS, deploy, get, put, tally, three};
 
 /// Slow commands queued before the transaction. Most run after the deployment, which makes them fast.
 const BACKLOG: usize = 100;
+/// How long the node and its clients wait for a command at the end of the backlog.
+const TIMEOUT_MS: u64 = 60_000;
 
 fn tolerant(setup: NodeSetup) -> NodeSetup {
     setup
         .set("MODULES__CPU_LIMIT_MS", 10_000)
-        .set("HTTP__REQUEST_TIMEOUT_MS", 60_000)
+        .set("HTTP__REQUEST_TIMEOUT_MS", TIMEOUT_MS)
 }
 
 fn charging(name: &str, fee: u64) -> String {
@@ -36,7 +39,8 @@ fn charging(name: &str, fee: u64) -> String {
 
 /// Deploys while a transaction holds its first participant and waits for its second. Returns the fees charged.
 fn fees(address: SocketAddr, [idle, busy]: [&str; 2], deployment: &Request) -> Value {
-    let send = |request: &Request| expect_success(&mut Client::new(address), request);
+    let client = || Client::new(address).patient_for(Duration::from_millis(TIMEOUT_MS));
+    let send = |request: &Request| expect_success(&mut client(), request);
     for name in [idle, busy] {
         send(&put(name, &charging(name, 1)));
     }
@@ -61,7 +65,7 @@ fn fees(address: SocketAddr, [idle, busy]: [&str; 2], deployment: &Request) -> V
             });
         }
         let_some_pass();
-        let reply = scope.spawn(|| Client::new(address).send_once(&transaction));
+        let reply = scope.spawn(|| client().send_once(&transaction));
         let_some_pass();
         send(deployment);
         reply.join().expect("the client ends")

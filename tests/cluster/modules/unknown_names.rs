@@ -111,7 +111,9 @@ fn wait_served(cluster: &Cluster, node: u64) {
 
 fn deploy_more(cluster: &Cluster) {
     for (name, statements) in [("tally", MORE), ("late", "")] {
-        deploy(cluster, 1, name, &tally(name, 1, statements));
+        // The inbox of `OUTDATED` gains a target.
+        let target = format!("{name}?accept_loss=true");
+        deploy(cluster, 1, &target, &tally(name, 1, statements));
         cluster.store_at(1, &add(name));
     }
 }
