@@ -44,6 +44,7 @@ test("a replay and an older module may read one", () => {
 test("correct code is not mistaken for that", () => {
   const cases: object[] = [
     { evolve: (s: any, d: any) => ({ ...s, n: d.note === undefined ? 1 : 2 }) },
+    // oxlint-disable-next-line no-shadow -- the inner name must not be taken for the event's data
     { evolve: (s: any, d: any) => ({ ...s, n: [{ count: d.n }].map((d) => d.count)[0] }) },
     { data: z.looseObject(fields), evolve: (s: any, d: any) => ({ ...s, n: d.other ?? 1 }) },
     { body: z.object(fields).transform(({ n }) => ({ count: n })), decide: (_: any, b: any) => event({ n: b.count }) },
