@@ -183,8 +183,11 @@ impl Caller {
         (1..=self.permissions.len()).map(stage).collect()
     }
 
+    /// A permission on a column that the views hide or lack grants nothing.
     pub(super) fn may_ask(&self, view: &str) -> bool {
-        self.permissions.iter().any(|it| it.covers(view))
+        let is_void = |it: &Permission| matches!(it.filter, Some(("secret" | "absent", _)));
+        let mut permissions = self.permissions.iter();
+        permissions.any(|it| it.covers(view) && !is_void(it))
     }
 
     pub(super) fn sees(&self, view: &str, row: &Value) -> bool {
