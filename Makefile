@@ -190,6 +190,11 @@ compare: contestants ## Measure one and three nodes beside PostgreSQL, Pekko, et
 figures: contestants ## Measure the figures of docs/performance.md, in about 20 minutes; needs PostgreSQL
 	benches/figures $(PHALANX) $(COMPARE)
 
+# BINARY may name several builds, to compare them with the first.
+.PHONY: shapes
+shapes: $(if $(BINARY),,build) ## Measure how each feature's cost grows with its size; SHAPES_ARGS="--only rooms"
+	PYTHONPATH=benches python3 -m shapes $(or $(BINARY),$(PHALANX)) $(SHAPES_ARGS)
+
 .PHONY: contestants
 contestants:
 	@.ci/setup peers

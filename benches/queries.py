@@ -12,7 +12,7 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -47,27 +47,38 @@ export default {
 """
 
 
+class Failure(SystemExit):
+    """The node has not done what was asked. Unless it is caught, this ends the script with its message."""
+
+
 class Node:
     def __init__(self, process: subprocess.Popen[bytes], port: int) -> None:
         self.process = process
         self.headers: dict[str, str] = {}
         self.connection = http.client.HTTPConnection("127.0.0.1", port)
+        self.retry_seconds = 1800
+        self.retries = 0
 
-    def ask(self, target: str, method: str = "GET", body: str | None = None, media: str = "application/json") -> Any:
-        """Sends a request and returns its JSON reply. Retries while the node is starting or the view lags."""
-        deadline = time.monotonic() + 1800
+    def fetch(self, target: str, method: str = "GET", body: str | None = None, **headers: str) -> bytes:
+        """Sends a request and returns its reply's body. Retries while the node is starting or the view lags."""
+        deadline = time.monotonic() + self.retry_seconds
+        content = b"no answer"
         while self.process.poll() is None and time.monotonic() < deadline:
             with contextlib.suppress(ConnectionError):
-                self.connection.request(method, target, body, self.headers | ({"Content-Type": media} if body else {}))
+                self.connection.request(method, target, body, self.headers | headers)
                 response = self.connection.getresponse()
                 content = response.read()
                 if response.status < 300:
-                    return json.loads(content)
+                    return content
                 if response.status not in (503, 504):
-                    raise SystemExit(f"{target}: {content.decode()}")
+                    break
+            self.retries += 1
             self.connection.close()
             time.sleep(0.1)
-        raise SystemExit(f"{target}: no answer")
+        raise Failure(f"{target}: {content.decode()}")
+
+    def ask(self, target: str, method: str = "GET", body: str | None = None, media: str = "application/json") -> Any:
+        return json.loads(self.fetch(target, method, body, **({"Content-Type": media} if body else {})) or "null")
 
     def processor_us(self) -> float:
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
@@ -79,19 +90,32 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
+def configure(store: str, directory: Path, port: int, settings: Mapping[str, str]) -> Path:
+    """Writes a node's settings file. The values of `settings` are TOML, and replace those below."""
+    defaults = {
+        "node.data_dir": f'"{directory}/data"',
+        "http.listen": f'"127.0.0.1:{port}"',
+        "cluster.listen": f'"127.0.0.1:{free_port()}"',
+        "projections.store": f'"{store}"',
+        "log.level": '"error"',
+        "cluster.shards": "8",
+        "modules.samples": "true",
+    }
+    config = directory / "node.toml"
+    config.write_text("".join(f"{key} = {value}\n" for key, value in {**defaults, **settings}.items()))
+    return config
+
+
 @contextlib.contextmanager
-def running(binary: str, store: str, directory: Path) -> Iterator[Node]:
-    port, config = free_port(), directory / "node.toml"
-    config.write_text(
-        f'node.data_dir = "{directory}/data"\nhttp.listen = "127.0.0.1:{port}"\n'
-        f'cluster.listen = "127.0.0.1:{free_port()}"\nprojections.store = "{store}"\nlog.level = "error"\n'
-        "cluster.shards = 8\nmodules.samples = true\n"
-    )
+def running(binary: str, store: str, directory: Path, settings: Mapping[str, str] = {}) -> Iterator[Node]:
+    port = free_port()
+    config = configure(store, directory, port, settings)
     with subprocess.Popen([binary, "serve", "--config", config]) as process:
         try:
             yield Node(process, port)
         finally:
             process.terminate()
+            process.wait()  # After Ctrl-C, `Popen` would not wait.
 
 
 def fill(node: Node, rows: int) -> None:
