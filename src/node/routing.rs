@@ -63,6 +63,7 @@ impl Routing {
             Router::alone(model)
         } else {
             let limits = RouterLimits {
+                forwarded_reads: settings.transport.max_calls_in_flight / 4,
                 leader_wait: Duration::from_millis(settings.cluster.leader_wait_ms),
                 isolated_wait: Duration::from_millis(settings.cluster.isolated_wait_ms),
                 // Leave room for the message envelope.

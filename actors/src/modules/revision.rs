@@ -5,8 +5,11 @@
 //! its aggregate is not quarantined.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::ready;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -124,6 +127,8 @@ struct Program {
     publications: PublicationRegistry,
     /// One permit per JavaScript engine, so that actors can wait for a free engine without blocking a thread.
     turns: Semaphore,
+    /// The same for clients' reads. They leave one engine to commands, unless there is only one.
+    reader_turns: Semaphore,
 }
 
 /// Tracks which revision (numbered set of deployed modules) this node has installed.
@@ -168,6 +173,7 @@ impl Revisions {
             projections,
             publications,
             turns,
+            reader_turns: Semaphore::new(engines.saturating_sub(1).max(1)),
         });
     }
 
@@ -366,6 +372,24 @@ impl Revisions {
     /// Waits until an engine is likely to be free.
     pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         self.program.get()?.turns.acquire().await.ok()
+    }
+
+    /// Waits until a client's read may call an engine. Hold the turn only while running, never across an `await`.
+    pub async fn reader_turn(&self) -> Option<SemaphorePermit<'_>> {
+        let program = self.program.get().filter(|_| self.number() > 0)?;
+        program.reader_turns.acquire().await.ok()
+    }
+
+    /// Takes a [turn](Self::reader_turn) for each poll of a read that may call engines anywhere. So a long read lets
+    /// others pass whenever it yields, and one that waits for the disk holds no turn. The read must take no turn itself.
+    pub async fn in_reader_turns<T>(&self, mut read: Pin<&mut impl Future<Output = T>>) -> T {
+        let mut next = pin!(self.reader_turn());
+        poll_fn(|context| {
+            let _turn = ready!(next.as_mut().poll(context));
+            next.set(self.reader_turn());
+            read.as_mut().poll(context)
+        })
+        .await
     }
 }
 

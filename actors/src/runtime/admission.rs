@@ -2,6 +2,8 @@
 //!
 //! Mailboxes are unbounded, so memory is bounded here: per node (count and bytes), per shard and
 //! per aggregate. Nothing waits; without a free permit the request fails immediately.
+//!
+//! Invariant: each limit applies separately to each kind of [`Access`], so reads never take a command's permit.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,7 +16,7 @@ use crate::api::names::StreamName;
 use crate::api::request::StateView;
 use crate::replay::rules::DynState;
 
-/// State replies up to this size do not count against the memory budget, because the limit on requests in
+/// Reads and state replies up to this size do not count against the memory budget, because the limit on requests in
 /// flight already bounds their memory.
 const SMALL_STATE_BYTES: usize = 16 * 1024;
 
@@ -27,7 +29,7 @@ const RESERVE_BYTES: usize = 4 * 1024 * 1024;
 pub struct AdmissionLimits {
     /// Requests on this node.
     pub node_requests: usize,
-    /// Bytes of request bodies on this node. State replies have a separate, equal budget.
+    /// Bytes on this node: of request bodies, and for reads also of state replies.
     pub node_bytes: usize,
     /// Requests per shard.
     pub shard_requests: usize,
@@ -35,26 +37,61 @@ pub struct AdmissionLimits {
     pub aggregate_requests: usize,
 }
 
-/// A counter with a ceiling.
+/// What a request asks of an aggregate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// A command or a transaction, also as a dry run or a retry.
+    Write,
+    /// A read for a client.
+    Read,
+    /// A read by the node or the application. A command may depend on it.
+    Lookup,
+}
+
+impl Access {
+    /// The access of a read from the journal. Clients cannot name the streams of hidden types.
+    #[must_use]
+    pub fn to_past_of(stream: &StreamName) -> Self {
+        match stream.as_str().starts_with('_') {
+            true => Self::Lookup,
+            false => Self::Read,
+        }
+    }
+
+    /// The access of a history page. One without events is the check for an erasure that a scheduled command needs.
+    #[must_use]
+    pub fn to_history(stream: &StreamName, limit: usize) -> Self {
+        match limit {
+            0 => Self::Lookup,
+            _ => Self::to_past_of(stream),
+        }
+    }
+}
+
+/// A counter with a ceiling for each kind of [`Access`].
 #[derive(Debug, Default)]
-pub struct Gauge(AtomicUsize);
+pub struct Gauge([AtomicUsize; 3]);
 
 impl Gauge {
-    fn try_add(&self, amount: usize, limit: usize) -> bool {
-        if self.0.fetch_add(amount, Ordering::AcqRel) + amount <= limit {
+    fn of(&self, access: Access) -> &AtomicUsize {
+        &self.0[access as usize]
+    }
+
+    fn try_add(&self, access: Access, amount: usize, limit: usize) -> bool {
+        if self.of(access).fetch_add(amount, Ordering::AcqRel) + amount <= limit {
             return true;
         }
-        self.sub(amount);
+        self.sub(access, amount);
         false
     }
 
-    fn sub(&self, amount: usize) {
-        self.0.fetch_sub(amount, Ordering::AcqRel);
+    fn sub(&self, access: Access, amount: usize) {
+        self.of(access).fetch_sub(amount, Ordering::AcqRel);
     }
 
-    /// The current value.
+    /// The current total.
     pub fn get(&self) -> usize {
-        self.0.load(Ordering::Acquire)
+        self.0.iter().map(|it| it.load(Ordering::Acquire)).sum()
     }
 }
 
@@ -65,10 +102,8 @@ pub struct Admission {
     pub limits: AdmissionLimits,
     requests: Gauge,
     bytes: Gauge,
-    /// The bytes of state replies in flight. They are counted apart from `bytes`, so that reads cannot starve commands.
-    state_bytes: Gauge,
     /// Requests in flight per aggregate, for shards that this node does not lead. See [`Permit::enter_elsewhere`].
-    elsewhere: Mutex<BTreeMap<StreamName, usize>>,
+    elsewhere: Mutex<BTreeMap<(StreamName, Access), usize>>,
 }
 
 impl Admission {
@@ -79,7 +114,6 @@ impl Admission {
             limits,
             requests: Gauge::default(),
             bytes: Gauge::default(),
-            state_bytes: Gauge::default(),
             elsewhere: Mutex::default(),
         }
     }
@@ -89,41 +123,45 @@ impl Admission {
         self.requests.get()
     }
 
-    /// Admits a request with a body of `bytes`, and counts it against the limits of the node and of `shard`. A
+    /// Admits a write with a body of `bytes`, and counts it against the limits of the node and of `shard`. A
     /// body larger than the node's byte limit is admitted only when no other bytes are in flight.
     ///
     /// # Errors
     /// The limit that the request would exceed.
     pub fn admit(self: &Arc<Self>, shard: &Arc<Gauge>, bytes: usize) -> Result<Permit, Exhausted> {
-        self.admit_with(shard, bytes, false)
+        self.admit_with(shard, Access::Write, bytes, false)
     }
 
-    /// Like [`Self::admit`], but `may_use_reserve` raises the limits. This is for claims of unique values. A
+    /// Like [`Self::admit`], for any access. `may_use_reserve` raises the limits for claims of unique values. A
     /// command keeps its permit while it waits for its claims, so without a reserve, waiting commands could
     /// hold all the permits that their claims need.
     pub(crate) fn admit_with(
         self: &Arc<Self>,
         shard: &Arc<Gauge>,
+        access: Access,
         bytes: usize,
         may_use_reserve: bool,
     ) -> Result<Permit, Exhausted> {
         let mut limits = self.limits;
-        let bytes = bytes.min(limits.node_bytes);
+        let bytes = match access {
+            Access::Read if bytes <= SMALL_STATE_BYTES => 0,
+            _ => bytes.min(limits.node_bytes),
+        };
         if may_use_reserve {
             limits.node_requests = limits.node_requests.saturating_add(RESERVE_REQUESTS);
             limits.shard_requests = limits.shard_requests.saturating_add(RESERVE_REQUESTS);
             limits.node_bytes = limits.node_bytes.saturating_add(RESERVE_BYTES);
         }
-        if !self.requests.try_add(1, limits.node_requests) {
+        if !self.requests.try_add(access, 1, limits.node_requests) {
             return Err(Exhausted::NodeRequests);
         }
-        if !self.bytes.try_add(bytes, limits.node_bytes) {
-            self.requests.sub(1);
+        if !self.bytes.try_add(access, bytes, limits.node_bytes) {
+            self.requests.sub(access, 1);
             return Err(Exhausted::NodeBytes);
         }
-        if !shard.try_add(1, limits.shard_requests) {
-            self.requests.sub(1);
-            self.bytes.sub(bytes);
+        if !shard.try_add(access, 1, limits.shard_requests) {
+            self.requests.sub(access, 1);
+            self.bytes.sub(access, bytes);
             return Err(Exhausted::Shard);
         }
         Ok(Permit {
@@ -132,6 +170,7 @@ impl Admission {
             aggregate: None,
             participants: Vec::new(),
             elsewhere: None,
+            access,
             bytes,
         })
     }
@@ -146,7 +185,10 @@ impl Admission {
             return Ok(None);
         }
         let bytes = bytes.min(self.limits.node_bytes);
-        if !self.state_bytes.try_add(bytes, self.limits.node_bytes) {
+        if !self
+            .bytes
+            .try_add(Access::Read, bytes, self.limits.node_bytes)
+        {
             return Err(Exhausted::StateBytes);
         }
         let node = Arc::clone(self);
@@ -164,7 +206,7 @@ pub struct Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.node.state_bytes.sub(self.bytes);
+        self.node.bytes.sub(Access::Read, self.bytes);
     }
 }
 
@@ -197,6 +239,7 @@ pub struct Permit {
     /// For a transaction, the participants other than `aggregate`.
     participants: Vec<Arc<Occupancy>>,
     elsewhere: Option<StreamName>,
+    access: Access,
     bytes: usize,
 }
 
@@ -208,7 +251,7 @@ impl Permit {
     /// When the aggregate has too much in flight already.
     pub fn enter(&mut self, aggregate: &Arc<Occupancy>) -> Result<(), Exhausted> {
         let limit = self.node.limits.aggregate_requests;
-        if !aggregate.in_flight.try_add(1, limit) {
+        if !aggregate.in_flight.try_add(self.access, 1, limit) {
             return Err(Exhausted::Aggregate);
         }
         let earlier = self.aggregate.replace(Arc::clone(aggregate));
@@ -228,11 +271,11 @@ impl Permit {
     /// When the aggregate has too much in flight already.
     pub fn enter_elsewhere(&mut self, stream: &StreamName) -> Result<(), Exhausted> {
         let limit = self.node.limits.aggregate_requests;
-        if self.shard.get() <= limit {
+        if self.shard.of(self.access).load(Ordering::Acquire) <= limit {
             return Ok(());
         }
         let mut all = self.node.elsewhere.lock();
-        let count = all.entry(stream.clone()).or_default();
+        let count = all.entry((stream.clone(), self.access)).or_default();
         if *count >= limit {
             return Err(Exhausted::Aggregate);
         }
@@ -244,20 +287,21 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        let access = self.access;
         for aggregate in self.aggregate.iter().chain(&self.participants) {
-            aggregate.in_flight.sub(1);
+            aggregate.in_flight.sub(access, 1);
         }
         if let Some(stream) = self.elsewhere.take()
-            && let Entry::Occupied(mut count) = self.node.elsewhere.lock().entry(stream)
+            && let Entry::Occupied(mut count) = self.node.elsewhere.lock().entry((stream, access))
         {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
             }
         }
-        self.shard.sub(1);
-        self.node.bytes.sub(self.bytes);
-        self.node.requests.sub(1);
+        self.shard.sub(access, 1);
+        self.node.bytes.sub(access, self.bytes);
+        self.node.requests.sub(access, 1);
     }
 }
 
@@ -416,6 +460,27 @@ mod tests {
     }
 
     #[test]
+    fn each_access_has_the_whole_of_every_limit() {
+        let (node, shard) = admission(AdmissionLimits {
+            node_bytes: 1 << 20,
+            ..WIDE
+        });
+        let (aggregate, stream) = (Arc::default(), StreamName::new("tally", "a").unwrap());
+        let admit = |access| {
+            let mut permit = node.admit_with(&shard, access, 100_000, false)?;
+            permit.enter(&aggregate)?;
+            permit.enter_elsewhere(&stream)?;
+            Ok::<_, Exhausted>(permit)
+        };
+        let held = [Access::Read, Access::Lookup, Access::Write]
+            .map(|access| Vec::from_iter((0..20).flat_map(|_| admit(access))));
+        assert_eq!(held.each_ref().map(Vec::len), [10; 3]);
+        drop(held);
+        assert_eq!((node.in_flight(), shard.get(), node.bytes.get()), (0, 0, 0));
+        assert!(aggregate.is_idle());
+    }
+
+    #[test]
     fn what_is_heavier_than_the_bound_is_admitted_alone() {
         let (node, shard) = admission(WIDE);
         let heavy = node.admit(&shard, 101).unwrap();
@@ -432,7 +497,10 @@ mod tests {
         let (node, shard) = admission(WIDE);
         let mut permits: Vec<Permit> = (0..20).flat_map(|_| node.admit(&shard, 10)).collect();
         assert_eq!(permits.len(), 10);
-        permits.extend((0..2 * RESERVE_REQUESTS).flat_map(|_| node.admit_with(&shard, 10, true)));
+        permits.extend(
+            (0..2 * RESERVE_REQUESTS)
+                .flat_map(|_| node.admit_with(&shard, Access::Write, 10, true)),
+        );
         assert_eq!(permits.len(), 10 + RESERVE_REQUESTS);
         drop(permits);
         assert_eq!((node.in_flight(), shard.get(), node.bytes.get()), (0, 0, 0));

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use self::phases::PhaseLog;
 use super::actor::room::{Space, check_room};
-use super::admission::Gauge;
+use super::admission::{Access, Gauge};
 use super::sequencer::{NewRecord, Reply, closed};
 use super::shard_term::{ShardTerm, overloaded};
 use super::types::AnswerReceiver;
@@ -142,7 +142,7 @@ impl Leadership {
         let services = self.term.services();
         let permit = services
             .admission
-            .admit_with(&self.load, 0, may_use_reserve)
+            .admit_with(&self.load, Access::Write, 0, may_use_reserve)
             .map_err(|e| overloaded(services, e))?;
         let (reply, receiver) = Reply::new(permit);
         self.term.sequencer().answer_after_all(reply);

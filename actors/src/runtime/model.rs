@@ -17,13 +17,12 @@ use tokio::sync::Semaphore;
 
 pub use self::past::comparison_weight;
 use super::actor::Key;
-use super::admission::Rendered;
+use super::admission::{Access, Rendered};
 use super::audience::Audience;
 use super::leadership::Leadership;
 use super::publications::PublicationRegistry;
 use super::sequencer::closed;
 use super::shard::ShardHandle;
-use super::shard_term::phase::Access;
 use super::shard_term::{Services, ShardTerm};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
 use super::unique::Claims;
@@ -42,6 +41,9 @@ use crate::replay::unverified::Unverified;
 /// The limit on concurrent state comparisons. Each may read all of an aggregate's events, so too many would
 /// slow down commands. Requests over the limit keep their admission permits while they wait.
 const MAX_CONCURRENT_COMPARISONS: usize = 8;
+/// The limit on clients' concurrent reads from the journal, for Rust types and again for modules. Further reads wait,
+/// so they hold no state in memory and do not lengthen the queues that commands pass.
+const MAX_CONCURRENT_READS: usize = 16;
 
 /// Dispatches commands and reads to the aggregates of this node. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -56,6 +58,8 @@ struct Inner {
     services: Arc<Services>,
     stopping: AtomicBool,
     comparisons: Semaphore,
+    compiled_reads: Semaphore,
+    module_reads: Semaphore,
     key_seed: u64,
     next_key: AtomicU64,
 }
@@ -84,6 +88,8 @@ impl CommandModel {
             services,
             stopping: AtomicBool::new(false),
             comparisons: Semaphore::new(MAX_CONCURRENT_COMPARISONS),
+            compiled_reads: Semaphore::new(MAX_CONCURRENT_READS),
+            module_reads: Semaphore::new(MAX_CONCURRENT_READS),
             key_seed,
             next_key: AtomicU64::new(1),
         }))
@@ -364,8 +370,9 @@ impl CommandModel {
         if let Some(answer) = self.read_unchanged(&stream, audience) {
             return answer;
         }
+        let access = audience.map_or(Access::Lookup, |_| Access::Read);
         let admitted = match self
-            .admit(stream.aggregate_type(), &stream, None, 256, Access::Read)
+            .admit(stream.aggregate_type(), &stream, None, 256, access)
             .await
         {
             Ok(admitted) => admitted,

@@ -338,6 +338,14 @@ impl TypeRegistry {
         }
     }
 
+    /// Whether [`Self::read_events`] calls an engine, because a module must upcast or replace one of the record's events.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reads_in_engine(&self, record: &Record) -> bool {
+        let known = self.erased(record.stream.aggregate_type());
+        known.is_some_and(|it| it.reads_in_engine(record))
+    }
+
     /// Whether the type has an `erase` function.
     #[doc(hidden)]
     #[must_use]

@@ -23,7 +23,9 @@ const MAX_TICKETS: usize = 10_000;
 pub enum Resource {
     Streams,
     Pulls,
+    /// Requests other than reads.
     Requests,
+    Reads,
     ForwardedQueries,
     Tickets,
 }
@@ -36,6 +38,7 @@ impl Resource {
             Self::Streams => "open streams",
             Self::Pulls => "waiting pulls",
             Self::Requests => "requests in flight",
+            Self::Reads => "read requests in flight",
             Self::ForwardedQueries => "forwarded queries in flight",
             Self::Tickets => "unexpired stream tickets",
         }
@@ -130,6 +133,7 @@ impl Pools {
         let capacities = [
             settings.http.max_event_streams,
             max_waiting_pulls(settings.cluster.shards),
+            settings.actors.max_in_flight,
             settings.actors.max_in_flight,
             settings.transport.max_calls_in_flight / 2,
             MAX_TICKETS,

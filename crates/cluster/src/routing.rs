@@ -39,11 +39,12 @@ use phalanx_actors::modules::Revisions;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
 use phalanx_actors::request::{Answer, Failure, FailureKind, StateView};
+use phalanx_actors::runtime::admission::Permit;
 use phalanx_actors::runtime::audience::Audience;
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use self::forwarding::{ForwardingAttempts, Span, until};
 #[doc(hidden)]
@@ -61,7 +62,7 @@ use self::writes::Write;
 pub use self::writes::command_request;
 use super::protocol::{OperationRef, OperationResult, PAGE_BYTES, Reply, history_weight};
 
-/// The router's timeouts and response size limit.
+/// The router's timeouts and limits.
 #[derive(Debug, Clone, Copy)]
 pub struct RouterLimits {
     /// How long a request waits for a reachable leader.
@@ -72,6 +73,8 @@ pub struct RouterLimits {
     pub answer_bytes: usize,
     /// How long a shard may lack a live leader before this node is unready; about one election.
     pub lapse: Duration,
+    /// How many reads of clients are forwarded at once. They share their connections' calls with commands.
+    pub forwarded_reads: usize,
 }
 
 /// Routes each request to the leader of its shard. Cheap to clone.
@@ -98,6 +101,8 @@ struct Cluster {
     limits: RouterLimits,
     metrics: ForwardMetrics,
     readiness: Readiness,
+    /// See [`RouterLimits::forwarded_reads`].
+    reads: Semaphore,
 }
 
 impl Router {
@@ -122,6 +127,7 @@ impl Router {
             limits,
             metrics: ForwardMetrics::default(),
             readiness,
+            reads: Semaphore::new(limits.forwarded_reads),
         });
         Self::build(model, cluster)
     }
@@ -381,6 +387,14 @@ impl Router {
             | Reply::History(_)
             | Reply::NotHere { .. } => Err(wrong_response_type()),
         }
+    }
+
+    fn admit_elsewhere(
+        &self,
+        stream: &StreamName,
+        operation: OperationRef<'_>,
+    ) -> Result<Permit, Failure> {
+        (self.0.model).admit_elsewhere(stream, operation.access(stream), operation.weight())
     }
 
     async fn answer_elsewhere(

@@ -17,8 +17,8 @@ use crate::protocol::{
     Cause, Dialect, Limits, Loaded, Printed, RUNTIME, Reply, Request, ScriptFailure,
 };
 
-/// Commands are refused while this many calls are waiting for an engine, because each waiting call
-/// holds a thread.
+/// Commands are refused while this many of them are waiting for an engine, because each holds a thread. Other calls do
+/// not count: their callers bound them.
 const MAX_WAITING: usize = 128;
 /// An unresponsive engine is replaced after this time, or after [`TIMEOUT_FACTOR`] times the CPU limit for long calls,
 /// whichever is longer.
@@ -115,7 +115,7 @@ pub enum EngineError {
     /// The module is at fault.
     #[error(transparent)]
     Script(#[from] ScriptFailure),
-    /// Too many calls are waiting.
+    /// Too many commands are waiting.
     #[error("all JavaScript engines are busy (modules.engines)")]
     Busy,
     /// Spawning a process or thread failed.
@@ -136,7 +136,7 @@ enum Slot {
 #[derive(Debug)]
 struct Slots {
     all: Vec<Slot>,
-    waiting: usize,
+    waiting_commands: usize,
 }
 
 impl Slots {
@@ -174,7 +174,10 @@ impl Engines {
         Self {
             host,
             limits,
-            slots: Mutex::new(Slots { all, waiting: 0 }),
+            slots: Mutex::new(Slots {
+                all,
+                waiting_commands: 0,
+            }),
             freed: Condvar::new(),
             impure: Mutex::default(),
         }
@@ -375,16 +378,16 @@ impl Engines {
         if let Some(index) = wanted(&slots).or_else(|| slots.any_free()) {
             return Ok(self.take(&mut slots, index, is_command));
         }
-        if is_command && slots.waiting >= MAX_WAITING {
+        if is_command && slots.waiting_commands >= MAX_WAITING {
             return Err(EngineError::Busy);
         }
-        slots.waiting += 1;
+        slots.waiting_commands += usize::from(is_command);
         drop(slots);
         Ok(blocking(|| {
             let mut slots = self.slots.lock();
             loop {
                 if let Some(index) = slots.any_free() {
-                    slots.waiting -= 1;
+                    slots.waiting_commands -= usize::from(is_command);
                     return self.take(&mut slots, index, is_command);
                 }
                 self.freed.wait(&mut slots);

@@ -181,7 +181,9 @@ fn a_customer_who_waits_leaves_room_for_other_requests() {
     assert_problem(&refused, 429, "rate-limited");
     assert!(refused.text().contains("requests in flight"));
     assert_eq!(secured.get_once("ada", "/v1/scheduled").status, 429);
-    assert_eq!(secured.send_once("till-1", deposit("ada", 1)).status, 200);
+    for principal in ["till-1", "ada"] {
+        assert_eq!(secured.send_once(principal, deposit("ada", 1)).status, 200);
+    }
 }
 
 #[test]

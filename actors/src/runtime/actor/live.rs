@@ -95,7 +95,7 @@ impl Live {
     pub(crate) fn read(
         &mut self,
         stream: &StreamName,
-        shard_term: &ShardTerm,
+        shard_term: &Arc<ShardTerm>,
         occupancy: &Occupancy,
         audience: Option<Audience>,
         reply: Reply,
@@ -147,6 +147,10 @@ impl Live {
                 occupancy.keep_rendered(&view, state);
             }
             match audience {
+                Some(audience) if self.rules.is_module() && self.rules.presents() => {
+                    self.present_later(shard_term, audience, view, reply);
+                    return Ok(());
+                }
                 Some(audience) => audience
                     .show(&*self.rules, &self.folded.state, view, services)
                     .map_or_else(Answer::Failed, Answer::State),
@@ -157,6 +161,28 @@ impl Live {
             .sequencer()
             .read_after(self.ticket, answer, reply);
         Ok(())
+    }
+
+    /// Runs a module's `present` outside the actor, so that commands do not wait for it in the mailbox. The reply's
+    /// permit bounds the number of such tasks.
+    fn present_later(
+        &self,
+        shard_term: &Arc<ShardTerm>,
+        audience: Audience,
+        view: StateView,
+        reply: Reply,
+    ) {
+        let (rules, state) = (Arc::clone(&self.rules), self.folded.state.clone());
+        let (shard_term, ticket) = (Arc::clone(shard_term), self.ticket);
+        tokio::spawn(async move {
+            let services = shard_term.services();
+            let _turn = services.revisions.reader_turn().await;
+            if reply.is_awaited() {
+                let shown = audience.show(&*rules, &state, view, services);
+                let answer = shown.map_or_else(Answer::Failed, Answer::State);
+                shard_term.sequencer().read_after(ticket, answer, reply);
+            }
+        });
     }
 
     fn decide_and_store(

@@ -10,10 +10,9 @@ use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
 use crate::runtime::activations::queue::ActivationPermit;
-use crate::runtime::admission::Permit;
+use crate::runtime::admission::{Access, Permit};
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard::ShardHandle;
-use crate::runtime::shard_term::phase::Access;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
 use crate::runtime::types::{AnswerReceiver, ErasedType, unknown_type};
 
@@ -56,12 +55,18 @@ impl CommandModel {
     ///
     /// # Errors
     /// When no permit is free.
-    pub fn admit_elsewhere(&self, stream: &StreamName, bytes: usize) -> Result<Permit, Failure> {
+    pub fn admit_elsewhere(
+        &self,
+        stream: &StreamName,
+        access: Access,
+        bytes: usize,
+    ) -> Result<Permit, Failure> {
         let services = &self.0.services;
         services
             .admission
             .admit_with(
                 self.handle(stream)?.load(),
+                access,
                 bytes,
                 enforces_uniqueness(stream),
             )
@@ -121,7 +126,7 @@ impl CommandModel {
         let services = &self.0.services;
         let permit = services
             .admission
-            .admit_with(handle.load(), bytes, enforces_uniqueness(stream))
+            .admit_with(handle.load(), access, bytes, enforces_uniqueness(stream))
             .map_err(|exhausted| overloaded(services, exhausted))?;
         Ok((shard_term, permit))
     }

@@ -19,7 +19,7 @@ use crate::format::effects::transactions;
 use crate::format::erasure::ERASED_CODE;
 use crate::format::lasting::{Receipt, Refusal};
 use crate::runtime::actor::Instruction;
-use crate::runtime::shard_term::phase::Access;
+use crate::runtime::admission::Access;
 use crate::runtime::transaction::{Home, TransactionAnswer, TransactionEnvelope, summary};
 
 impl CommandModel {

@@ -13,12 +13,13 @@ use crate::modules::not_installed;
 use crate::replay::fold::LoadError;
 use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 use crate::replay::ports::{self, JournalError};
-use crate::runtime::admission::{Charge, Permit};
+use crate::runtime::admission::{Access, Charge, Permit};
 use crate::runtime::audience::Audience;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
+use crate::runtime::types::ErasedType;
 
-/// The assumed size of an event, used to reserve memory for a read during admission control.
+/// The assumed size of an event, used to reserve memory for a read.
 const EXPECTED_EVENT_BYTES: usize = 1024;
 /// The record limit of the first read, when record sizes are unknown.
 const FIRST_CHUNK: usize = 16;
@@ -28,7 +29,7 @@ const MAX_CHUNK: usize = 256;
 impl CommandModel {
     /// Reads a page of up to `limit` events, starting at `from_sequence`. The page also ends once its records reach
     /// `max_bytes`, but has at least one event if any exists. If an upcaster splits an event, all parts stay on
-    /// one page, even beyond `limit`.
+    /// one page, even beyond `limit`. A `limit` of 0 only checks for an erasure, and does not wait for other readers.
     ///
     /// # Errors
     /// When the aggregate is [erased](Failure::is_erased), the node is overloaded, the shard is not served here
@@ -41,10 +42,31 @@ impl CommandModel {
         max_bytes: usize,
     ) -> Result<HistoryPage, Failure> {
         let erased = self.erased(stream.aggregate_type(), stream)?;
-        let expected_bytes = limit.saturating_mul(EXPECTED_EVENT_BYTES).min(max_bytes);
+        let access = Access::to_history(stream, limit);
         let (shard_term, _permit) = self
-            .read_barrier(stream, expected_bytes, Visibility::Acknowledged)
+            .read_barrier(stream, access, 0, Visibility::Acknowledged)
             .await?;
+        let page = self.page(
+            &erased,
+            &shard_term,
+            stream,
+            from_sequence,
+            limit,
+            max_bytes,
+        );
+        self.in_turn(&erased, access, page).await
+    }
+
+    async fn page(
+        &self,
+        erased: &ErasedType,
+        shard_term: &ShardTerm,
+        stream: &StreamName,
+        from_sequence: u64,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<HistoryPage, Failure> {
+        let _charge = self.charge(limit.saturating_mul(EXPECTED_EVENT_BYTES).min(max_bytes))?;
         let shard = shard_term.shard();
         let journal = &self.0.services.journal;
         let unreadable = |error: JournalError| LoadError::from(error).into_failure(stream);
@@ -62,9 +84,12 @@ impl CommandModel {
                 let first = journal.fetch_stream(shard, stream, 1, 1).await;
                 has_stub = first.map_err(unreadable)?.iter().any(is_erased);
             }
-            still_serves(&shard_term)?;
+            still_serves(shard_term)?;
             if has_stub {
                 return Err(Failure::erased(stream));
+            }
+            if limit == 0 {
+                return Ok(page);
             }
             for record in &records {
                 let full = page.events.len() >= limit || bytes >= max_bytes;
@@ -130,28 +155,25 @@ impl CommandModel {
             At::Time(_) => Visibility::Decided,
             At::Sequence(_) => Visibility::Acknowledged,
         };
-        let (shard_term, _permit) = self
-            .read_barrier(stream, EXPECTED_EVENT_BYTES, visibility)
-            .await?;
-        let found = erased
-            .state_at(&*self.0.services.journal, shard_term.shard(), stream, at)
-            .await
-            .map_err(|error| error.into_failure(stream))?;
-        still_serves(&shard_term)?;
-        let Some((mut view, state)) = found else {
-            return Ok(None);
-        };
-        view.term = shard_term.term();
-        view.charge = self.charge(view.state.get().len())?;
-        if let Some(audience) = audience {
-            let needs_engine = erased.rules.is_module() && erased.rules.presents();
-            let _turn = match needs_engine {
-                true => self.revisions().turn().await,
-                false => None,
+        let access = Access::to_past_of(stream);
+        let (shard_term, _permit) = self.read_barrier(stream, access, 0, visibility).await?;
+        let read = async {
+            let found = erased
+                .state_at(&*self.0.services.journal, shard_term.shard(), stream, at)
+                .await
+                .map_err(|error| error.into_failure(stream))?;
+            still_serves(&shard_term)?;
+            let Some((mut view, state)) = found else {
+                return Ok(None);
             };
-            view = audience.show(&*erased.rules, &state, view, &self.0.services)?;
-        }
-        Ok(Some(view))
+            view.term = shard_term.term();
+            view.charge = self.charge(view.state.get().len())?;
+            if let Some(audience) = audience {
+                view = audience.show(&*erased.rules, &state, view, &self.0.services)?;
+            }
+            Ok(Some(view))
+        };
+        self.in_turn(&erased, access, read).await
     }
 
     /// Computes two states of an aggregate to compare: either those at two sequence numbers, or the actual state
@@ -167,15 +189,14 @@ impl CommandModel {
         comparison: &Comparison,
     ) -> Result<Option<Compared>, Failure> {
         let erased = self.erased(stream.aggregate_type(), stream)?;
-        let bytes = comparison_weight(comparison);
+        let (access, bytes) = (Access::to_past_of(stream), comparison_weight(comparison));
         let (shard_term, _permit) = self
-            .read_barrier(stream, bytes, Visibility::Acknowledged)
+            .read_barrier(stream, access, bytes, Visibility::Acknowledged)
             .await?;
         let (shard, term) = (shard_term.shard(), shard_term.term());
         let _slot = self.0.comparisons.acquire().await;
-        let mut found = erased
-            .compare(&*self.0.services.journal, shard, stream, comparison)
-            .await?;
+        let compared = erased.compare(&*self.0.services.journal, shard, stream, comparison);
+        let mut found = self.in_turn(&erased, access, compared).await?;
         still_serves(&shard_term)?;
         if let Some(Compared { before, after, .. }) = &mut found {
             (before.term, after.term) = (term, term);
@@ -183,6 +204,25 @@ impl CommandModel {
             after.charge = self.charge(before.state.get().len() + after.state.get().len())?;
         }
         Ok(found)
+    }
+
+    /// Runs a client's read of the journal once there is room for it.
+    async fn in_turn<T>(
+        &self,
+        erased: &ErasedType,
+        access: Access,
+        read: impl Future<Output = T>,
+    ) -> T {
+        let read = std::pin::pin!(read);
+        if access == Access::Lookup {
+            read.await
+        } else if erased.rules.is_module() {
+            let _slot = self.0.module_reads.acquire().await;
+            self.revisions().in_reader_turns(read).await
+        } else {
+            let _slot = self.0.compiled_reads.acquire().await;
+            read.await
+        }
     }
 
     fn charge(&self, bytes: usize) -> Result<Option<Arc<Charge>>, Failure> {
@@ -197,13 +237,14 @@ impl CommandModel {
     async fn read_barrier(
         &self,
         stream: &StreamName,
+        access: Access,
         bytes: usize,
         visibility: Visibility,
     ) -> Result<(Arc<ShardTerm>, Permit), Failure> {
         let (handle, shard_term) = self.serving(stream)?;
         let services = &self.0.services;
         let admit = |bytes| {
-            let admitted = services.admission.admit(handle.load(), bytes);
+            let admitted = (services.admission).admit_with(handle.load(), access, bytes, false);
             admitted.map_err(|exhausted| overloaded(services, exhausted))
         };
         let (reply, receiver) = Reply::new(admit(0)?);

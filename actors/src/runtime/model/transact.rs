@@ -11,10 +11,10 @@ use crate::format::effects::transactions::command_name;
 use crate::modules::not_installed;
 use crate::runtime::activations::queue::ActivationPermit;
 use crate::runtime::actor::{Lend, TransactionRequest};
+use crate::runtime::admission::Access;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard::ShardHandle;
 use crate::runtime::shard_term::ShardTerm;
-use crate::runtime::shard_term::phase::Access;
 use crate::runtime::transaction::{TransactionAnswer, TransactionEnvelope, TransactionReply};
 use crate::runtime::types::{InvalidTransaction, Prepared, Sender};
 

@@ -26,6 +26,11 @@ impl Reply {
         &mut self.permit
     }
 
+    /// Whether the caller is still waiting.
+    pub(crate) fn is_awaited(&self) -> bool {
+        !self.sender.is_closed()
+    }
+
     /// Sends a failure that reveals no state, and so needs no `Committed` proof.
     pub fn fail(self, failure: Failure) {
         self.send(Answer::Failed(failure));

@@ -13,17 +13,11 @@ use crate::format::phase::{Phase, phase_of};
 use crate::format::unique::PASSES_TYPE;
 use crate::format::version::SHAPES_TYPE;
 use crate::runtime::actor::room::MEMBERS_TYPE;
+use crate::runtime::admission::Access;
 
 /// The aggregate types that a standby may load while it copies their records. Copying bypasses the actors, so
 /// their states go stale. A batch with a record of such a type must therefore end the term, which stops them.
 pub(crate) const READ_ON_STANDBY: [&str; 3] = [MODULES_TYPE, SHAPES_TYPE, PASSES_TYPE];
-
-/// What a request asks of an actor. A dry run and a retry count as writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    Read,
-    Write,
-}
 
 /// The shard's `Phase` during one leader term. It is constant, because a phase change ends the term.
 #[derive(Debug)]
@@ -103,10 +97,10 @@ impl TermPhase {
         match (&self.current, access) {
             (Phase::Unfounded, _) => false,
             (_, Access::Write) => kind == MEMBERS_TYPE,
-            (Phase::Standby(_), Access::Read) => {
+            (Phase::Standby(_), Access::Read | Access::Lookup) => {
                 kind == MEMBERS_TYPE || READ_ON_STANDBY.contains(&kind)
             }
-            (_, Access::Read) => kind.starts_with('_'),
+            (_, Access::Read | Access::Lookup) => kind.starts_with('_'),
         }
     }
 }

@@ -291,6 +291,18 @@ impl ErasedType {
         fold::guarded_rules(|| recorded_events(&*self.rules, shard, record, from))
     }
 
+    pub(crate) fn reads_in_engine(&self, record: &crate::format::record::Record) -> bool {
+        let rules = &*self.rules;
+        let is_outdated = |(name, version): (&'static str, u16)| {
+            version != rules.event_version(name) || !rules.event_names().contains(&name)
+        };
+        rules.is_module()
+            && RecordView::open(&record.bytes).is_ok_and(|view| {
+                let mut events = view.events().map_while(Result::ok);
+                events.any(|event| rules.identify(&event).is_some_and(is_outdated))
+            })
+    }
+
     /// Checks that the stream replays to its recorded states.
     pub(crate) fn verify(
         &self,

@@ -348,6 +348,7 @@ fn with_fourth(sequence: u64, fourth: MembershipStatus) -> MembershipSnapshot {
 }
 
 const LIMITS: RouterLimits = RouterLimits {
+    forwarded_reads: 16,
     leader_wait: Duration::from_millis(200),
     isolated_wait: Duration::from_millis(40),
     answer_bytes: 1 << 20,

@@ -1,7 +1,9 @@
 //! The node's internal types for stream requests and their replies. A new kind of request is a variant here.
 
+use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest};
+use phalanx_actors::runtime::admission::Access;
 use phalanx_actors::runtime::audience::Audience;
 use phalanx_actors::runtime::model::{comparison_weight, weight};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
@@ -64,6 +66,17 @@ impl OperationRef<'_> {
             | Self::Past(_)
             | Self::Compare(_)
             | Self::ClientRead(..) => false,
+        }
+    }
+
+    /// Selects the admission limits that the operation counts against.
+    pub(crate) fn access(self, stream: &StreamName) -> Access {
+        match self {
+            Self::Command(_) | Self::Transaction(_) => Access::Write,
+            Self::Read => Access::Lookup,
+            Self::ClientRead(..) => Access::Read,
+            Self::History { limit, .. } => Access::to_history(stream, limit),
+            Self::Past(_) | Self::Compare(_) => Access::to_past_of(stream),
         }
     }
 

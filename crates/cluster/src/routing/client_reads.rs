@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use phalanx_actors::format::record::Record;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::At;
 use phalanx_actors::request::{Answer, Failure, StateView};
 use phalanx_actors::runtime::audience::Audience;
+use tokio::sync::SemaphorePermit;
 
 use super::forwarding::Span;
 use super::{Router, wrong_response_type};
@@ -19,6 +21,17 @@ impl Router {
     pub fn presents(&self, kind: &str) -> bool {
         let compiled = self.compiled_types().presents(kind);
         compiled.or_else(|| self.current_types().presents(kind)) == Some(true)
+    }
+
+    /// Waits for a reader's turn at the engines, if decoding the record needs one.
+    #[doc(hidden)]
+    pub async fn turn_to_read(&self, record: &Record) -> Option<SemaphorePermit<'_>> {
+        let revisions = self.revisions();
+        let is_needed = revisions.current()?.types.reads_in_engine(record);
+        match is_needed {
+            true => revisions.reader_turn().await,
+            false => None,
+        }
     }
 
     /// Like [`Self::read_past`], but returns the state as the type's `present` function shows it to `audience`.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Failure, FailureKind};
-use phalanx_actors::runtime::admission::Permit;
+use phalanx_actors::runtime::admission::{Access, Permit};
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_actors::runtime::transaction::TransactionAnswer;
 use phalanx_base::util::Backoff;
@@ -19,7 +19,7 @@ use phalanx_net::NodeId;
 use phalanx_net::leader_cache::{LeaderHint, LeaderInfo};
 use phalanx_net::rpc::transport::CallError;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::writes::stores_nothing;
 use super::{Cluster, Router, no_majority, removed};
@@ -229,7 +229,7 @@ impl<'a> ForwardingAttempts<'a> {
             return Step::Answered(Err(shutting_down()), me);
         }
         if self.permit.is_none() {
-            match model.admit_elsewhere(self.stream, self.operation.weight()) {
+            match self.router.admit_elsewhere(self.stream, self.operation) {
                 Ok(permit) => self.permit = Some(permit),
                 Err(failure) => return Step::Answered(Err(failure), me),
             }
@@ -346,6 +346,16 @@ impl<'a> ForwardingAttempts<'a> {
         leader_changes: &mut watch::Receiver<LeaderInfo>,
     ) -> Result<Bytes, CallError> {
         let (lane, kind) = (self.operation.lane(), self.operation.kind());
+        let _slot = match self.operation.access(self.stream) {
+            Access::Read => {
+                let slot = timeout_at(self.span.deadline, self.cluster.reads.acquire()).await;
+                Some(slot.map_err(|_| CallError::Busy {
+                    to,
+                    reason: "too many forwarded reads (transport.max_calls_in_flight)".to_owned(),
+                })?)
+            }
+            Access::Write | Access::Lookup => None,
+        };
         let started = Instant::now();
         let left = self.span.deadline.saturating_duration_since(started);
         // Keep waiting for a relayed command even if the relay stops responding. If we retried in the same term, the

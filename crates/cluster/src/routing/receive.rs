@@ -187,8 +187,7 @@ impl Router {
         header: &RequestHeader,
         received: &Operation,
     ) {
-        let weight = received.borrowed().weight();
-        let Ok(_permit) = self.0.model.admit_elsewhere(&header.stream, weight) else {
+        let Ok(_permit) = self.admit_elsewhere(&header.stream, received.borrowed()) else {
             return;
         };
         let Some(mut news) = cluster.leaders.watch(shard) else {
@@ -212,11 +211,7 @@ impl Router {
         left: Duration,
     ) -> Result<Bytes, ReceiveError> {
         let operation = received.borrowed();
-        let admitted = self
-            .0
-            .model
-            .admit_elsewhere(&header.stream, operation.weight());
-        let _permit = match admitted {
+        let _permit = match self.admit_elsewhere(&header.stream, operation) {
             Ok(permit) => permit,
             Err(failure) => return self.encode(&Err(failure)),
         };

@@ -125,6 +125,7 @@ struct Cell {
 }
 
 const LIMITS: RouterLimits = RouterLimits {
+    forwarded_reads: 16,
     leader_wait: Duration::from_millis(200),
     isolated_wait: Duration::from_millis(40),
     answer_bytes: 2 * 1024 * 1024,

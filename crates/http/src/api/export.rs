@@ -205,6 +205,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
             if erasure::is_erased(record) {
                 omitted.count_erased(record);
             }
+            let _turn = app.router.turn_to_read(record).await;
             let put = exporter.put(&mut lines, shard, record);
             put.map_err(|error| match error {
                 ExportError::Unreadable {

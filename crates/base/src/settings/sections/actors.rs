@@ -48,22 +48,22 @@ pub struct ActorSettings {
     /// Default 64, range 1 to 65536. Larger warms up faster after a start; smaller leaves more disk bandwidth
     /// for commands.
     pub max_concurrent_activations: usize,
-    /// Maximum number of commands and reads in flight on the node; further ones get 503.
+    /// Maximum number of commands in flight on the node, and separately of reads; further ones get 503.
     ///
     /// Default 8192, range 1 to 10000000. Larger absorbs higher peaks; smaller keeps queueing delay short.
     pub max_in_flight: usize,
     /// Maximum total size of the request bodies in flight, in bytes; further requests get 503. The same limit applies
-    /// separately to the large states being sent to readers. It must be at least `http.max_body_bytes`.
+    /// separately to reads and their large states. It must be at least `http.max_body_bytes`.
     ///
     /// Default 134217728 (128 MiB), range 1024 to 1099511627776. Larger absorbs higher peaks; smaller limits
     /// memory use under load.
     pub max_in_flight_bytes: usize,
-    /// Maximum number of commands and reads in flight per shard; at most `max_in_flight`.
+    /// Maximum number of commands in flight per shard, and separately of reads; at most `max_in_flight`.
     ///
     /// Default 4096, range 1 to 10000000. Larger lets one busy shard use more of the node; smaller protects
     /// the other shards.
     pub max_in_flight_per_shard: usize,
-    /// Maximum number of commands and reads in flight per aggregate; at most `max_in_flight_per_shard`.
+    /// Maximum number of commands in flight per aggregate, and separately of reads; at most `max_in_flight_per_shard`.
     ///
     /// Default 1024, range 1 to 10000000. Larger lets one hot aggregate use more of its shard; smaller
     /// protects the other aggregates.

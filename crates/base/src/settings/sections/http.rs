@@ -60,8 +60,8 @@ pub struct HttpSettings {
     /// Default 4194304 (4 MiB), range 1024 to 67108864. Larger needs fewer requests for long histories, and
     /// more memory for each.
     pub max_history_bytes: usize,
-    /// Total memory for partly received bodies and for large responses being sent, in bytes; a request that
-    /// does not fit gets 503.
+    /// Total memory for partly received bodies, and separately for large responses being sent, in bytes; a
+    /// request that does not fit gets 503.
     ///
     /// Default 268435456 (256 MiB), range 1048576 to 1099511627776. Larger serves more slow clients with
     /// large requests at once; smaller limits the memory that they can hold.

@@ -68,15 +68,18 @@ pub(super) fn acquire_permit(
         rules.permission == Permission::OperateOrOwn && !caller.may(Need::Operate);
     let is_forwarded =
         || query_proxy::fallback_target(app, &query_proxy::subject(parts.uri.path())).is_some();
+    // A what-if is a POST.
+    let requests = match parts.method.is_safe() || rules.permission == Permission::History {
+        true => Resource::Reads,
+        false => Resource::Requests,
+    };
     let resource = match rules.role {
         _ if rules.is_stream => Resource::Streams,
         _ if is_pull => Resource::Pulls,
-        _ if is_own_schedule => Resource::Requests,
+        _ if is_own_schedule => requests,
         NodeRole::Any | NodeRole::Projections => return Ok(()),
         NodeRole::Views if is_forwarded() => Resource::ForwardedQueries,
-        NodeRole::Gateway | NodeRole::Events | NodeRole::Views | NodeRole::ViewChanges => {
-            Resource::Requests
-        }
+        NodeRole::Gateway | NodeRole::Events | NodeRole::Views | NodeRole::ViewChanges => requests,
     };
     let permit = app.pools.take(resource, caller.holder());
     let permit = permit.map_err(|reason| exhausted(app, caller, reason))?;

@@ -316,7 +316,7 @@ pub(crate) async fn refuse_erased(app: &App, stream: &StreamName) -> Result<(), 
         FailureKind::UnknownAggregateType,
     ];
     let within = app.limits.answer_within();
-    match Box::pin(app.router.history(stream, 1, 1, 1, within)).await {
+    match Box::pin(app.router.history(stream, 1, 0, 1, within)).await {
         Err(failure) if !undecodable.contains(&failure.kind) => Err(failure.into()),
         Ok(_) | Err(_) => Ok(()),
     }

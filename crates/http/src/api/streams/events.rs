@@ -352,7 +352,9 @@ impl Reader {
                 return true;
             }
         };
+        let router = self.app.router.clone();
         for record in &records {
+            let _turn = router.turn_to_read(record).await;
             match self.put_record(shard, record, piece) {
                 Ok(()) => continue,
                 Err(RuleError::Unavailable(_)) => {

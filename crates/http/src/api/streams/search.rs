@@ -1,5 +1,8 @@
 //! `GET /v1/events/search`: past events by type, time and correlation id, newest first.
 
+use std::pin::pin;
+use std::sync::Arc;
+
 use axum::extract::State;
 use bytes::BytesMut;
 use http::request;
@@ -80,7 +83,12 @@ struct Unreadable {
     reason: String,
 }
 
-async fn answer(State(app): AppState, head: request::Parts) -> Answered {
+async fn answer(state: AppState, head: request::Parts) -> Answered {
+    let revisions = Arc::clone(state.router.revisions());
+    revisions.in_reader_turns(pin!(search(state, head))).await
+}
+
+async fn search(State(app): AppState, head: request::Parts) -> Answered {
     let names = [
         "aggregate_type",
         "event_type",
