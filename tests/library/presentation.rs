@@ -5,6 +5,7 @@ mod sweep;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
+use harness::sse::Stream;
 use harness::{client, temp_dir, wait};
 use phalanx::domain::{Account, AccountCommand, AccountEvent, AccountRejection, AccountState};
 use phalanx::prelude::*;
@@ -177,4 +178,44 @@ fn no_real_state_passes_a_node_that_has_present() {
                 .then_some(())
         });
     }
+}
+
+/// Node 2 lacks `present`, so its watchers share their reads while it knows no better.
+#[test]
+fn watchers_share_no_state_that_a_newer_leader_presents() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        setup
+            .set("CLUSTER__SHARDS", 1)
+            .set("HTTP__PRINCIPAL_HEADER", "X-User")
+            .set("PROJECTIONS__ENABLED", false)
+    });
+    cluster.setups[2] = program::node(
+        cluster.setups[2].clone(),
+        "presentation::presenting_program",
+    );
+    cluster.start_all();
+    let open = Request::command("account", "ada", "OpenAccount", OPEN).key("k");
+    client::store(&mut cluster.anywhere(), &open);
+    let mut watches = ["ada", "bob"].map(|user| {
+        let watch = Request::get("/v1/aggregates/account/ada/watch").header("X-User", user);
+        let opened = || Stream::try_send(cluster.address(2), &watch).ok();
+        let mut stream = wait::until("the watch opens", SOON, opened);
+        assert_eq!(stream.told().kind, "state");
+        stream
+    });
+    let mut balance = 0;
+    wait::until("node 3 presents a change", SOON, || {
+        cluster.transfer(0, 3);
+        balance += 1;
+        let deposit = client::deposit("ada", 1).key(&balance.to_string());
+        client::store(&mut cluster.anywhere(), &deposit);
+        let [ada, bob] = watches.each_mut().map(|it| it.event()["state"].take());
+        // Another node may have become the leader again.
+        (ada["owner"].is_null() && bob["owner"].is_null()).then(|| {
+            assert_eq!(ada, json!({"currency": "EUR", "balance": balance}));
+            assert_eq!(bob, json!({"currency": "EUR", "balance": null}));
+        })
+    });
 }

@@ -94,7 +94,7 @@ impl Viewer<'_> {
 }
 
 /// A caller's principal, roles and claims. The default is anonymous.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Identity {
     // Sent between nodes: a change needs a new protocol version.
     principal: Option<String>,

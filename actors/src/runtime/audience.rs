@@ -18,12 +18,15 @@ use crate::replay::rules::DynState;
 
 /// The client that a state is read for. This struct is sent between nodes, so changing it needs a new
 /// protocol version.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Audience {
     identity: Option<Arc<Identity>>,
     /// Whether the leader must pass the state through the aggregate type's `present` function, which decides what a
     /// client may see. Set if the node that received the request has such a function for the type.
     pub must_present: bool,
+    /// See [`Self::everyone`]. A leader of protocol 11 ignores it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_everyone: bool,
 }
 
 impl Audience {
@@ -33,6 +36,16 @@ impl Audience {
         Self {
             identity,
             must_present,
+            is_everyone: false,
+        }
+    }
+
+    /// All clients at once. The read fails if the leader's code has `present`.
+    #[must_use]
+    pub fn everyone() -> Self {
+        Self {
+            is_everyone: true,
+            ..Self::new(None, false)
         }
     }
 
@@ -44,6 +57,10 @@ impl Audience {
         mut view: StateView,
         services: &Services,
     ) -> Result<StateView, Failure> {
+        if self.is_everyone && rules.presents() {
+            let detail = "the type has `present`, so each caller needs a read of its own";
+            return Err(Failure::new(FailureKind::Internal, detail));
+        }
         let anonymous = Identity::default();
         let viewer = Viewer {
             id: view.stream.id(),
@@ -67,5 +84,18 @@ impl Audience {
             }
             None => Ok(view),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_audience_of_a_shared_read_keeps_its_bytes() {
+        let sent = r#"{"identity":null,"must_present":false,"is_everyone":true}"#;
+        assert_eq!(serde_json::to_string(&Audience::everyone()).unwrap(), sent);
+        let read: Audience = serde_json::from_str(sent).unwrap();
+        assert_eq!(read, Audience::everyone());
     }
 }

@@ -10,6 +10,7 @@ mod checks;
 mod cluster_plan;
 mod commands;
 mod cron;
+mod crowds;
 mod deployments;
 mod doctor;
 mod effects;

@@ -392,6 +392,10 @@ fn answers_that_nobody_takes_share_a_bounded_memory() {
     assert_eq!(statuses, [true, false, false, false]);
     // Small responses are still served, and large ones once the memory is released.
     assert_eq!(listener.connect().get("/livez").status, 200);
+    // So is a command whose body arrives in several pieces.
+    let padded = format!("{}{{\"times\":1}}", " ".repeat(90_000));
+    let counted = (listener.connect()).post(&format!("{path}/commands/Count"), &padded);
+    assert_eq!(counted.status, 200, "{}", counted.text());
     drop(connection);
     eventually("there is room again", || {
         listener

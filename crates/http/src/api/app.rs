@@ -39,7 +39,7 @@ use super::aggregates::after_write::AfterWrite;
 use super::aggregates::types;
 use super::inbox::Inboxes;
 use super::inbox::refusals::Refusals;
-use super::streams::watch::Hub;
+use super::streams::watch::{Hub, SharedReads};
 use super::views::live::Topics;
 use crate::docs::openapi;
 use crate::metrics::HttpMetrics;
@@ -117,6 +117,8 @@ pub struct App {
     pub(crate) prometheus: PrometheusHandle,
     pub(crate) limits: HttpLimits,
     pub(crate) buffers: Arc<Buffers>,
+    /// Partly received request bodies have their own budget, so that unread responses cannot keep a command out.
+    pub(crate) body_buffers: Arc<Buffers>,
     pub(crate) metrics: HttpMetrics,
     /// The compiled-in views.
     definitions: Vec<Arc<ProjectionDefinition>>,
@@ -130,6 +132,7 @@ pub struct App {
     pub(crate) caught_up_shards: Mutex<BTreeSet<ShardId>>,
     /// Notifies watchers when their aggregates change.
     pub(crate) hub: Option<Hub>,
+    pub(crate) watch_reads: SharedReads,
     pub(crate) live: Topics,
     pub(crate) roles: BTreeSet<Role>,
     pub(crate) callers: Callers,
@@ -186,6 +189,7 @@ impl App {
             max_wait: app.max_wait,
             prometheus: app.metrics,
             buffers: Buffers::new(limits.max_buffered_bytes),
+            body_buffers: Buffers::new(limits.max_buffered_bytes),
             live: Topics::new(limits.max_buffered_bytes),
             limits,
             metrics: HttpMetrics::new(),
@@ -196,6 +200,7 @@ impl App {
             feed: app.feed,
             caught_up_shards: Mutex::default(),
             hub,
+            watch_reads: SharedReads::default(),
             roles: app.roles,
             auditor: Auditor::default(),
             pools: Pools::new(&Settings::default()),

@@ -56,7 +56,7 @@ pub(crate) async fn read_up_to(
         // Only multi-frame bodies, which are rare, count against the memory budget.
         let mut held = None;
         let mut hold = |bytes| {
-            let held = held.get_or_insert_with(|| app.buffers.begin());
+            let held = held.get_or_insert_with(|| app.body_buffers.begin());
             held.grow(bytes)
         };
         while let Some(frame) = body.frame().await {

@@ -9,6 +9,7 @@
 //! A restore uses sequence numbers again, so the id also has the checksum of that event's record (`8.483920`).
 
 mod hub;
+mod shared;
 mod shown;
 
 use std::sync::Arc;
@@ -26,10 +27,12 @@ use phalanx_actors::runtime::audience::Audience;
 use tokio::time::Instant;
 
 pub(crate) use self::hub::Hub;
+pub(crate) use self::shared::SharedReads;
 use phalanx_auth::Need;
 use phalanx_base::util::Backoff;
 
 use self::hub::Subscription;
+use self::shared::Key;
 use self::shown::{ClientState, hash_of};
 use super::events::{no_feed, no_reachable_replica, unreadable};
 use crate::api::Endpoint;
@@ -96,6 +99,7 @@ async fn answer(
     let stream_slot = StreamSlot::take(&app, &connection)?;
     // Subscribe before reading, so that no event in between is missed.
     let subscription = hub.subscribe(shard, &stream);
+    let since = Instant::now();
     let limit = app.limits.request_timeout();
     let history = Need::History(stream.aggregate_type(), Some(stream.id()));
     let may_see_past = access::may(&app, &parts, history);
@@ -120,6 +124,7 @@ async fn answer(
         recipient,
         stream,
         subscription,
+        since,
         seen,
         first: first.map(|it| it.message),
         poll_at: Some(Instant::now() + poll_delay),
@@ -250,6 +255,8 @@ struct Watcher {
     app: Arc<App>,
     stream: StreamName,
     subscription: Subscription,
+    /// When the watch began.
+    since: Instant,
     /// The sequence number of the last event that the client has been told about.
     seen: u64,
     shown: ClientState,
@@ -276,9 +283,13 @@ impl sse::Reader for Watcher {
                 return self.beat().await;
             }
             if self.is_due() {
-                let (app, stream, seen) = (Arc::clone(&self.app), self.stream.clone(), self.seen);
-                let audience = self.recipient.audience(&app, &stream)?;
-                let polled = Box::pin(change(&app, &stream, &audience, seen));
+                let key = Key {
+                    stream: self.stream.clone(),
+                    seen: self.seen,
+                    audience: self.recipient.audience(&self.app, &self.stream)?,
+                    revisions: self.shown.revisions(&self.app, &self.stream),
+                };
+                let polled = Box::pin(self.app.watch_reads.next(&self.app, key, self.since));
                 let polled = self.stream_slot.unless_stopping(polled).await?;
                 if let Some(piece) = self.handle_poll(polled) {
                     return Some(piece);
@@ -348,33 +359,25 @@ impl Watcher {
 
     /// Handles a poll's result; returns the message to send, if any.
     fn handle_poll(&mut self, polled: Result<Option<Change>, Problem>) -> Option<Bytes> {
-        let message = match polled {
-            Ok(Some(change)) => self
-                .app
-                .buffers
-                .answer(change.message)
-                .map(|message| (message, change.sequence_number, change.state_hash)),
-            Ok(None) if self.subscription.newest() <= self.seen => {
-                self.poll_at = None;
-                self.backoff.reset();
-                return None;
-            }
-            // The feed has an event that is not yet readable at the leader.
-            Ok(None) => {
-                self.pause();
-                return None;
-            }
-            Err(problem) => Err(problem),
-        };
-        match message {
-            Ok((message, sequence_number, state_hash)) => {
-                self.shown.hash = Some(state_hash);
-                self.seen = sequence_number;
+        match polled {
+            Ok(Some(change)) => {
+                self.shown.hash = Some(change.state_hash);
+                self.seen = change.sequence_number;
                 // More events may remain than fit in one message.
                 self.poll_at = self.poll_at.map(|_| Instant::now());
                 self.backoff.reset();
                 self.app.metrics.streamed.increment(1);
-                Some(message)
+                Some(change.message)
+            }
+            Ok(None) if self.subscription.newest() <= self.seen => {
+                self.poll_at = None;
+                self.backoff.reset();
+                None
+            }
+            // The feed has an event that is not yet readable at the leader.
+            Ok(None) => {
+                self.pause();
+                None
             }
             Err(problem) if problem.is_retryable() => {
                 self.pause();
@@ -398,6 +401,7 @@ impl Watcher {
 }
 
 /// A rendered message, with the sequence number and hash of its state.
+#[derive(Clone)]
 struct Change {
     sequence_number: u64,
     state_hash: u64,
@@ -427,7 +431,7 @@ async fn change(
     Ok(Some(Change {
         sequence_number: last,
         state_hash: hash_of(&view),
-        message: change_message(&id, &view, &page),
+        message: app.buffers.answer(change_message(&id, &view, &page))?,
     }))
 }
 

@@ -60,6 +60,12 @@ impl ClientState {
         }
     }
 
+    /// The active module revision, and the newest one known to produce the client's state. A client that has finished
+    /// its check must not get a message that another one read before that.
+    pub(super) fn revisions(&self, app: &App, stream: &StreamName) -> (u64, u64) {
+        (code_revision(app, stream), self.revision)
+    }
+
     pub(super) fn is_due(&self, app: &App, stream: &StreamName) -> bool {
         code_revision(app, stream) > self.revision && self.check_at <= Instant::now()
     }
