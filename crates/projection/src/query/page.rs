@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use phalanx_actors::projection::{ColumnType, Dialect, Table, Value};
+use phalanx_actors::projection::{Dialect, Table, Value};
 use serde_json::json;
 
 use super::json::Layout;
@@ -218,21 +218,15 @@ impl Views {
         build: &Build,
         selection: &Selection,
     ) -> Result<i64, ViewError> {
-        let limit = Value::from(MAX_TOTAL + 1);
-        let (text, mut bound) = selection.count_statement(view_table(build)?, build.id);
-        bound.push(&limit);
-        let rows = connection.rows(text, bound, &[ColumnType::Integer]).await;
-        let rows = rows.map_err(|error| self.store_error(error))?;
-        match rows.first().and_then(|row| row.first()) {
-            Some(Value::Integer(counted)) => Ok(*counted),
-            _ => Err(ViewError::Store(
-                "count query returned no integer".to_owned(),
-            )),
-        }
+        let chosen = self.with_best_index(connection.reborrow(), build, selection, false);
+        let selection = Box::pin(chosen).await?;
+        let statement = selection.count_statement(view_table(build)?, build.id);
+        let [counted] = (self.counts(&mut connection, statement, MAX_TOTAL + 1)).await?;
+        Ok(counted.into())
     }
 
     /// Passes the page's rows to `take` until it returns `false`. Includes one extra row if there is a next page.
-    pub(super) async fn select(
+    pub(crate) async fn select(
         &self,
         mut connection: Connection<'_>,
         build: &Build,
@@ -240,6 +234,8 @@ impl Views {
         take: &mut (dyn FnMut(Vec<Value>) -> bool + Send),
     ) -> Result<(), ViewError> {
         let (table, dialect) = (view_table(build)?, self.dialect());
+        let chosen = self.with_best_index(connection.reborrow(), build, selection, true);
+        let selection = Box::pin(chosen).await?;
         // Read one extra row to find out whether there is a next page.
         let limit = Value::from(selection.limit + 1);
         let offset = selection.offset().map(Value::from);

@@ -332,6 +332,8 @@ impl Views {
         // Include `rows` and `next_cursor`, because the published response schema of this route requires them.
         let head = match shape {
             Shape::Groups(grouping) => {
+                let chosen = self.with_best_index(reader.connection(), build, &selection, false);
+                let selection = Box::pin(chosen).await?;
                 let (matching, bound) = joined_rows(builds, build, &selection, &joins)?;
                 Box::pin(grouping.run(self, reader.connection(), &matching, bound, &mut items))
                     .await?;

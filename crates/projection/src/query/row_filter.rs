@@ -218,6 +218,18 @@ impl Predicate {
         any_of(&terms)
     }
 
+    /// The column, if the predicate is one set of its values (`false`) or one range of it (`true`).
+    pub(super) fn index_filter(&self) -> Option<(usize, bool)> {
+        let [only] = self.0.as_slice() else {
+            return None;
+        };
+        match (only.is_list, only.values.len(), only.ranges.len()) {
+            (false, 1.., 0) => Some((only.column, false)),
+            (false, 0, 1) => Some((only.column, true)),
+            _ => None,
+        }
+    }
+
     /// Whether a reader may see this row.
     pub(super) fn accepts(&self, row: &[Value]) -> bool {
         let holds = |it: &Condition| row.get(it.column).is_some_and(|value| it.accepts(value));

@@ -3,6 +3,7 @@
 //! Unknown names and values of the wrong type are rejected before any SQL is built. Invariant: the sort always includes
 //! the key, so the order is total. Paging therefore neither repeats nor skips a row whose sort values stay unchanged.
 
+mod index_choice;
 mod options;
 mod order;
 mod terms;
@@ -15,6 +16,7 @@ use std::fmt::Write as _;
 
 use phalanx_actors::projection::{Column, ColumnType, Table, Value, moment, quoted};
 
+use self::index_choice::Candidate;
 pub use self::options::MAX_OFFSET;
 use self::options::PageOptions;
 use self::terms::Terms;
@@ -108,6 +110,8 @@ pub(crate) struct Selection {
     after: Option<Vec<Value>>,
     /// A hash of the query. Each cursor contains it, so that a cursor from a different query is refused.
     fingerprint: u32,
+    /// The index that SQLite must use; `None` leaves the choice to the store.
+    index: Option<Candidate>,
 }
 
 pub(super) fn refused(parameter: &str, reason: impl Into<String>) -> ViewError {
@@ -134,6 +138,7 @@ impl Selection {
             limit: DEFAULT_LIMIT,
             after: None,
             fingerprint: 0,
+            index: None,
         };
         let mut cursor = None;
         let mut granted = Vec::new();
@@ -343,6 +348,15 @@ impl Selection {
 
     /// Returns the `FROM` and `WHERE` clauses that select all matching rows, and their parameters.
     pub(super) fn matching(&self, table: &Table, build: BuildId) -> (String, Vec<&Value>) {
+        let (conditions, bound) = self.conditions(table, build);
+        let mut from = quoted(&stored_as(build, &table.name));
+        if let Some(index) = &self.index {
+            from = format!("{from} INDEXED BY {}", quoted(&index.name));
+        }
+        (format!("FROM {from} WHERE {conditions}"), bound)
+    }
+
+    fn conditions(&self, table: &Table, build: BuildId) -> (String, Vec<&Value>) {
         let (mut conditions, mut bound) = (Vec::new(), Vec::new());
         for filter in &self.filters {
             let (column, operator) = (column_name(table, filter.column), filter.operator.sql());
@@ -366,11 +380,7 @@ impl Selection {
         if conditions.is_empty() {
             conditions.push("1 = 1".to_owned());
         }
-        let (from, conditions) = (
-            quoted(&stored_as(build, &table.name)),
-            conditions.join(" AND "),
-        );
-        (format!("FROM {from} WHERE {conditions}"), bound)
+        (conditions.join(" AND "), bound)
     }
 
     /// Returns the SQL that counts all matching rows, and its parameters. The caller binds the limit last.

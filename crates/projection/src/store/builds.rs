@@ -186,6 +186,9 @@ impl Store {
 
     /// Makes `new` the live build and marks `old` as dropped, in the caller's transaction.
     pub(crate) async fn swap(&mut self, new: &Build, old: &Build) -> Result<(), StoreError> {
+        if self.is_shared() {
+            self.analyze(new).await?;
+        }
         self.mark(old.id, BuildState::Dropped).await?;
         self.mark(new.id, BuildState::Live).await?;
         self.show(new).await

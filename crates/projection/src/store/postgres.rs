@@ -13,6 +13,7 @@ pub(crate) mod loans;
 pub(crate) mod readers;
 pub(crate) mod server;
 pub(crate) mod session;
+mod statistics;
 pub(crate) mod tls_relay;
 
 use std::borrow::Cow;

@@ -1,5 +1,6 @@
 //! Queries against rows that are known: filters, sorts and cursors are compared with a plain model.
 
+mod indexes;
 mod reports;
 mod ties;
 

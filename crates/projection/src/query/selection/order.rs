@@ -22,15 +22,25 @@ impl Selection {
         dialect: Dialect,
         build: BuildId,
     ) -> (String, Vec<&Value>) {
+        self.statement_for(&read_columns(table, dialect), table, build)
+    }
+
+    /// Like [`Self::statement`], with a select list that includes the sort columns.
+    pub(super) fn statement_for(
+        &self,
+        columns: &str,
+        table: &Table,
+        build: BuildId,
+    ) -> (String, Vec<&Value>) {
         let name = |column: usize| column_name(table, column);
         let (mut text, bound) = match self.descending_by_index(table) {
             Some(column) => {
-                let (parts, bound) = self.parts(table, dialect, build, column);
+                let (parts, bound) = self.parts(table, columns, build, column);
                 (format!("SELECT * FROM ({parts}) AS parts"), bound)
             }
             None => {
                 let (matching, mut bound) = self.matching(table, build);
-                let mut text = format!("SELECT {} {matching}", read_columns(table, dialect));
+                let mut text = format!("SELECT {columns} {matching}");
                 if let Some(after) = &self.after {
                     text.push_str(" AND ");
                     self.keyset(table, after, &name, &mut text, &mut bound);
@@ -121,12 +131,22 @@ impl Selection {
         text.push(')');
     }
 
-    /// If the query sorts by a single descending column, returns that column, provided that an index ends with it and
-    /// equality filters cover the index's other columns. A row filter (`visible`) is assumed to cover them.
-    fn descending_by_index(&self, table: &Table) -> Option<usize> {
-        let [(column, true), (_, false)] = self.sort[..] else {
+    /// The sort column, if it is the only one and descends, so that `parts` can give the page.
+    pub(super) fn parted_column(&self, table: &Table) -> Option<usize> {
+        let [(column, true), (last, false)] = self.sort[..] else {
             return None;
         };
+        (last == table.key_at() && self.offset().unwrap_or(0) <= MAX_PARTED_OFFSET)
+            .then_some(column)
+    }
+
+    /// Returns [`Self::parted_column`] if the chosen index gives its order. Without one, some index must end with it,
+    /// and equality filters must cover that index's other columns. A row filter (`visible`) is assumed to cover them.
+    fn descending_by_index(&self, table: &Table) -> Option<usize> {
+        let column = self.parted_column(table)?;
+        if let Some(index) = &self.index {
+            return index.is_ordered.then_some(column);
+        }
         let is_fixed = |name: &str| {
             let mut equal = self
                 .filters
@@ -150,12 +170,7 @@ impl Selection {
                 .is_some_and(|(last, before)| last == name && before.iter().all(|it| is_fixed(it)))
         });
         let is_plain = self.terms == super::Terms::default() && self.one_of.is_empty();
-        let is_by_key = self
-            .sort
-            .last()
-            .is_some_and(|(last, _)| *last == table.key_at());
-        (serves && is_plain && is_by_key && self.offset().unwrap_or(0) <= MAX_PARTED_OFFSET)
-            .then_some(column)
+        (serves && is_plain).then_some(column)
     }
 
     /// Builds a `UNION ALL` that is sure to contain the page, for a descending sort by `column`. Its parts are:
@@ -167,16 +182,13 @@ impl Selection {
     fn parts<'a>(
         &'a self,
         table: &Table,
-        dialect: Dialect,
+        columns: &str,
         build: BuildId,
         column: usize,
     ) -> (String, Vec<&'a Value>) {
         let (matching, filtered) = self.matching(table, build);
         let (name, key) = (column_name(table, column), quoted(&table.key));
-        let (columns, rows) = (
-            read_columns(table, dialect),
-            self.offset().unwrap_or(0) + self.limit + 1,
-        );
+        let rows = self.offset().unwrap_or(0) + self.limit + 1;
         let (mut parts, mut bound) = (Vec::new(), Vec::new());
         let mut part = |condition: &str, values: &[&'a Value], order: &str| {
             let select = format!("SELECT {columns} {matching} AND {condition} {order}");
@@ -216,7 +228,11 @@ impl Selection {
             "",
         );
         part(&format!("{name} = {last}"), &of_last, &first_keys);
-        if nullable {
+        if nullable && self.index.is_some() {
+            // Other filters may reject all of the nulls, so read those only if the page has room.
+            let room = format!("ORDER BY {key} LIMIT {rows} - (SELECT count(*) FROM ({values}))");
+            part(&format!("{name} IS NULL"), &of_last, &room);
+        } else if nullable {
             part(&format!("{name} IS NULL"), &[], &first_keys);
         }
         (parts.join(" UNION ALL "), bound)
