@@ -9,9 +9,11 @@ mod offsets;
 mod updates;
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -66,9 +68,17 @@ pub(super) struct Reading {
     pub(super) held: HeldBack,
 }
 
-/// The share of a store's read connections that live queries may use.
+/// The share of a store's read connections that live queries may use. A query first queues within its view, so views
+/// take turns, and the slow queries of one cannot occupy all of the share.
 #[derive(Debug)]
 pub(crate) struct LiveSlots {
+    read_connections: u32,
+    all: Semaphore,
+    views: Mutex<HashMap<String, Arc<ViewSlots>>>,
+}
+
+#[derive(Debug)]
+struct ViewSlots {
     all: Semaphore,
     /// A stricter limit for queries that may be slow: `group[...]`, `walk[...]` and unfiltered lists.
     scans: Semaphore,
@@ -76,11 +86,23 @@ pub(crate) struct LiveSlots {
 
 impl LiveSlots {
     pub(crate) fn new(read_connections: u32) -> Self {
-        let share = |divisor: u32| Semaphore::new((read_connections / divisor).max(1) as usize);
         Self {
+            read_connections,
+            all: Semaphore::new((read_connections * 3 / 4).max(1) as usize),
+            views: Mutex::default(),
+        }
+    }
+
+    fn of(&self, view: &str) -> Arc<ViewSlots> {
+        let share =
+            |divisor: u32| Semaphore::new(u32::max(self.read_connections / divisor, 1) as usize);
+        let new = || ViewSlots {
             all: share(2),
             scans: share(4),
-        }
+        };
+        let mut views = self.views.lock();
+        let slots = views.entry(view.to_owned());
+        Arc::clone(slots.or_insert_with(|| Arc::new(new())))
     }
 }
 
@@ -98,15 +120,18 @@ impl Views {
         timeout: Duration,
     ) -> Result<Option<LiveResult>, ViewError> {
         let interest = self.register_interest(query)?;
-        let slots = &self.0.live_slots;
+        let slots = self.0.live_slots.of(&query.view);
         let _scan = match interest.is_broad() || ReportKind::of(&query.pairs).is_some() {
             true => slots.scans.acquire().await.ok(),
             false => None,
         };
         // Key lookups in stored views need no permit: they are batched on one connection per view.
-        let _slot = match query.key.is_some() && self.0.on_demand.get(&query.view).is_none() {
+        let _slots = match query.key.is_some() && self.0.on_demand.get(&query.view).is_none() {
             true => None,
-            false => slots.all.acquire().await.ok(),
+            false => Some((
+                slots.all.acquire().await,
+                self.0.live_slots.all.acquire().await,
+            )),
         };
         let read = tokio::time::timeout(timeout, Box::pin(self.read_live(query))).await;
         Ok(read.ok().transpose()?.map(|read| LiveResult {

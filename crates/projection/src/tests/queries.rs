@@ -1,6 +1,7 @@
 //! Queries against rows that are known: filters, sorts and cursors are compared with a plain model.
 
 mod indexes;
+mod live_slots;
 mod reports;
 mod ties;
 
