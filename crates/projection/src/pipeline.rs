@@ -1,5 +1,6 @@
 //! The path from committed events to rows.
 
+mod batch_size;
 mod copy_rounds;
 mod inputs;
 mod merge;

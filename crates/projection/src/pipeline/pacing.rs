@@ -1,4 +1,4 @@
-//! Spreads projection work over the commit interval while nobody is reading the views.
+//! Spreads projection work over the commit interval while nobody is reading the views, and speeds up a backlog.
 //!
 //! Handling a whole second's events in one burst would occupy the runtime's threads long enough to delay commands.
 //! Pauses are used because they can end as soon as a query arrives. A lowered thread priority could not be raised
@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, timeout};
 
 use crate::state::reader_activity::ReaderActivity;
@@ -61,6 +62,16 @@ pub(super) async fn paced<F: Future + Unpin>(
     }
 }
 
+/// Runs `work`, on a thread of its own if `is_long` is set. Each SQLite statement wakes the writer, which otherwise
+/// queues behind the tasks of all commands: under load, that takes ten times as long as the statement.
+pub(super) async fn unqueued<F: Future + Unpin>(work: F, is_long: bool) -> F::Output {
+    let runtime = Handle::current();
+    match is_long && runtime.runtime_flavor() == RuntimeFlavor::MultiThread {
+        true => tokio::task::block_in_place(|| runtime.block_on(work)),
+        false => work.await,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -79,6 +90,22 @@ mod tests {
         let deadline = deadline_ms.map(|ms| began + Duration::from_millis(ms));
         paced(work, deadline, &readers).await;
         began.elapsed().as_millis()
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn long_work_goes_on_while_another_task_holds_the_only_worker() {
+        let (wake, woken) = tokio::sync::oneshot::channel();
+        let (end, ended) = std::sync::mpsc::channel();
+        let work = Box::pin(async move {
+            let command = tokio::spawn(async move {
+                wake.send(()).unwrap();
+                ended.recv_timeout(Duration::from_secs(60))
+            });
+            woken.await.unwrap();
+            end.send(()).unwrap();
+            command.await.unwrap()
+        });
+        tokio::spawn(unqueued(work, true)).await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]

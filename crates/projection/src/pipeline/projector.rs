@@ -26,12 +26,13 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::batch_size::BatchSize;
 use super::inputs::{Inputs, RETRY_INTERVAL, any};
 use super::pacing::{self, Deadlines};
 use super::retry::{Attempt, Retried, RetryRecorder};
 use super::shared_pass::Passes;
 use super::supervisor::Job;
-use super::work::{WriterHandle, max_rows};
+use super::work::WriterHandle;
 use super::workers::Workers;
 use super::working_set::WorkingSet;
 use crate::state::build::Progress;
@@ -150,6 +151,7 @@ pub(crate) struct ProjectorState {
     /// The records of the current batch that may be added to the view's event sample.
     picks: Picks,
     chunk_events: usize,
+    batch_size: BatchSize,
     /// Whether the last batch has reached the end of its shards.
     is_caught_up: bool,
     waker: Option<JoinHandle<()>>,
@@ -199,6 +201,7 @@ impl Actor for Projector {
             paused: job.paused,
             picks: Picks::default(),
             chunk_events: FIRST_CHUNK_EVENTS,
+            batch_size: BatchSize::default(),
             is_caught_up: false,
             waker: None,
         })
@@ -275,15 +278,15 @@ impl ProjectorState {
         if build.is_suspended.load(Ordering::Relaxed) || self.inputs.lacks_room() {
             return Ok(Next::Blocked);
         }
-        let (began, mut until) = (self.inputs.begin_turn(), Instant::now() + BATCH_TIME);
-        let max_rows = max_rows(&self.set.context.reader_activity);
+        let size = (self.batch_size).limits(&self.set, build.shards.len() / self.inputs.count());
+        let (began, time) = (self.inputs.begin_turn(), BATCH_TIME * size.factor);
+        let mut until = Instant::now() + time;
         let deadlines = self.pacing();
         // A throttled projector runs only one batch per `unread_interval`, and that batch must cover all new events. So
         // it gets the maximum read budget even if it reads only one shard.
-        let reads = deadlines.map_or(self.inputs.count().min(MAX_BATCH_READS), |_| {
-            MAX_BATCH_READS
-        });
-        let mut bytes_left = self.set.context.batch_bytes * reads;
+        let reads = (self.inputs.count() * size.factor as usize).min(MAX_BATCH_READS);
+        let mut bytes_left =
+            self.set.context.batch_bytes * deadlines.map_or(reads, |_| MAX_BATCH_READS);
         let mut paced_until = deadlines.map(|it| it.projector);
         let next = loop {
             let Some(bytes) = self.inputs.fill(limits.as_ref()).await.map_err(Arc::new)? else {
@@ -310,7 +313,7 @@ impl ProjectorState {
                 break Next::AwaitEvents(began);
             }
             if (bytes_left == 0 && !has_more_read)
-                || self.set.changed() >= max_rows
+                || self.set.changed() >= size.batch_rows
                 || Instant::now() >= until
             {
                 break Next::Continue;
@@ -318,7 +321,7 @@ impl ProjectorState {
             if let Some(deadline) = paced_until
                 && pacing::pause(deadline, &self.set.context.reader_activity).await
             {
-                until = Instant::now() + BATCH_TIME;
+                until = Instant::now() + time;
             } else {
                 paced_until = None;
                 tokio::task::yield_now().await;
@@ -327,16 +330,22 @@ impl ProjectorState {
         if self.set.update.events > 0 && matches!(next, Next::AwaitEvents(_)) {
             self.set.update.paced_until = deadlines.map(|it| it.writer);
         }
+        self.set.update.transaction_rows = size.transaction_rows;
+        self.batch_size.grow(self.set.update.workspace.as_deref());
+        let committing = Instant::now();
         self.commit(matches!(next, Next::Continue)).await?;
+        self.batch_size.committed(committing.elapsed());
         Ok(next)
     }
 
     /// Returns the deadlines for throttling the next batch, or `None` to run at full speed. A batch is throttled if
-    /// the view has caught up, is not being rebuilt and has no readers.
+    /// the view has caught up and has no readers, and no rebuild or swap waits for it.
     fn pacing(&self) -> Option<Deadlines> {
-        let context = &self.set.context;
-        let is_paced =
-            self.is_caught_up && !self.set.build.is_rebuild() && context.reader_activity.is_idle();
+        let (context, build) = (&self.set.context, &self.set.build);
+        let is_paced = self.is_caught_up
+            && !build.is_rebuild()
+            && context.reader_activity.is_idle()
+            && !build.shards.iter().any(Progress::is_awaited);
         is_paced.then(|| Deadlines::within(context.unread_interval))
     }
 

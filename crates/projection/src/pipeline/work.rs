@@ -17,23 +17,11 @@ use crate::state::error::StoreError;
 use crate::state::loan::{Loan, Offer, SessionId};
 use crate::state::notes::Note;
 use crate::state::purges::Purges;
-use crate::state::reader_activity::ReaderActivity;
 use crate::state::sample::Picks;
 use crate::state::stored::{OffsetMove, StoredBuild};
 use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::server::{ShardEnd, WriterLock};
 use crate::store::purges::Inventory;
-
-/// The maximum number of rows per batch or transaction. The limit keeps transactions short, so that queries do not
-/// wait long for a commit. While nobody reads the views the limit is higher, so that frequently changed rows are
-/// written less often.
-pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
-    if reader_activity.is_idle() {
-        16_384
-    } else {
-        4096
-    }
-}
 
 /// The number of pending events above which a rebuild uses a bulk load. For fewer events, a bulk load is not worth its
 /// overhead. A small buffer lowers the threshold.
@@ -64,6 +52,8 @@ pub(crate) struct Update {
     pub(crate) is_out_of_turn: bool,
     /// Commit without waiting for other batches, because the projector has more work.
     pub(crate) is_urgent: bool,
+    /// The most rows of a transaction that begins with this update.
+    pub(crate) transaction_rows: usize,
     /// Set if nobody is reading the view. The writer may then slow the transaction down until this deadline.
     pub(crate) paced_until: Option<tokio::time::Instant>,
 }

@@ -33,8 +33,8 @@ use tokio::time::Instant;
 
 use self::bulk_load::BulkLoad;
 use self::ledger::Ledger;
-use super::pacing::paced;
-use super::work::{Batch, Control, Outcome, Read, Update, Work, WriterHandle, max_rows};
+use super::pacing::{paced, unqueued};
+use super::work::{Batch, Control, Outcome, Read, Update, Work, WriterHandle};
 use crate::state::build::{Build, BuildId};
 use crate::state::error::StoreError;
 use crate::state::metrics::WriterMetrics;
@@ -245,7 +245,7 @@ impl Writer {
             .map(|at| self.pending.remove(at));
         let mut room = first
             .as_ref()
-            .map(|it| max_rows(&self.options.reader_activity).saturating_sub(it.rows()));
+            .map(|it| it.update.transaction_rows.saturating_sub(it.rows()));
         let fits = |batch: &mut Batch| match &mut room {
             None => is_small(batch),
             Some(room) => room
@@ -315,7 +315,8 @@ impl Writer {
         // Errors from `reply.send` are ignored: they only mean that the projector has stopped.
         match read {
             Read::Rows { keys, scans, reply } => {
-                let read = Box::pin(self.read_rows(build, keys, scans)).await;
+                let is_long = self.is_long(keys.len());
+                let read = unqueued(Box::pin(self.read_rows(build, keys, scans)), is_long).await;
                 let _gone = reply.send(self.outcome(build, read).await);
             }
             Read::Parked { streams, reply } => {
@@ -338,6 +339,11 @@ impl Writer {
             self.give_up(&[build.id], error).await;
         }
         result.map_err(Arc::new)
+    }
+
+    /// Whether reading or writing so many rows takes many SQLite statements.
+    fn is_long(&self, rows: usize) -> bool {
+        rows > SMALL_ROWS && !self.store.is_shared()
     }
 
     /// The time until which the transaction for these batches may be throttled. Returns `None` if throttling would
@@ -363,8 +369,12 @@ impl Writer {
                 self.paced_until(&batches),
                 self.options.reader_activity.clone(),
             );
+            let is_long = self.is_long(batches.iter().map(Batch::rows).sum());
             let commit = Box::pin(self.try_commit(&mut batches, &builds));
-            paced(commit, deadline, &readers).await
+            match deadline {
+                Some(_) => paced(commit, deadline, &readers).await,
+                None => unqueued(commit, is_long).await,
+            }
         };
         if let Err(error) = committed {
             self.give_up(&builds, &error).await;

@@ -514,6 +514,7 @@ impl Views {
         fresh: &Freshness,
         deadlines: &Deadlines,
     ) -> Result<Option<SetAside>, ViewError> {
+        self.0.reader_activity.record_build(entry.live().id);
         if let Some(until) = deadlines.catch_up_until.filter(|_| !*entry.paused.borrow()) {
             self.catch_up(entry, until).await;
         }

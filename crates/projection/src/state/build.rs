@@ -453,6 +453,10 @@ impl Progress {
         self.reached.subscribe()
     }
 
+    pub(crate) fn is_awaited(&self) -> bool {
+        *self.waiting.borrow() > 0
+    }
+
     /// Returns once something is waiting for this shard's offset to advance.
     pub(crate) async fn awaited(&self) {
         // The sender lives as long as `self`: waiting cannot fail.

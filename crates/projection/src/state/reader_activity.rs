@@ -8,8 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+use super::build::BuildId;
 
 /// Views count as unread after this long without a query.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,6 +33,8 @@ struct Inner {
     last_read_ms: AtomicU64,
     /// Like `last_read_ms`, for live queries only.
     polled_ms: AtomicU64,
+    /// The last two builds that were read, each with the time of its last read. The latest comes first.
+    last_builds: Mutex<[Option<(BuildId, Instant)>; 2]>,
     /// The time of the last read that ended an idle period. Setting it wakes sleeping projectors.
     returned: watch::Sender<Option<Instant>>,
     /// Each change subscriber holds a clone, so the reference count shows whether there are any.
@@ -49,6 +54,7 @@ impl ReaderActivity {
             began: Instant::now(),
             last_read_ms: AtomicU64::new(0),
             polled_ms: AtomicU64::new(0),
+            last_builds: Mutex::default(),
             returned: watch::Sender::new(None),
             followers: Arc::default(),
         }))
@@ -67,6 +73,13 @@ impl ReaderActivity {
         }
         // Readers that arrive while the views are still catching up must also wait.
         was_idle || matches!(*self.0.returned.borrow(), Some(at) if now < at + CATCH_UP_TIMEOUT)
+    }
+
+    /// Records that a read concerns `build`.
+    pub(crate) fn record_build(&self, build: BuildId) {
+        let [latest, earlier] = &mut *self.0.last_builds.lock();
+        let replaced = latest.replace((build, Instant::now()));
+        *earlier = replaced.filter(|(it, _)| *it != build).or(*earlier);
     }
 
     /// Registers a change subscriber.
@@ -97,6 +110,13 @@ impl ReaderActivity {
     /// Whether there are no recent reads and no subscribers.
     pub(crate) fn is_idle(&self) -> bool {
         !self.0.is_shared && !self.is_recent(&self.0.last_read_ms) && !self.is_followed()
+    }
+
+    /// Like [`Self::is_idle`], but ignores the plain queries of `build`.
+    pub(crate) fn is_idle_besides(&self, build: BuildId) -> bool {
+        let last = *self.0.last_builds.lock();
+        let is_other = |(it, at): &(BuildId, Instant)| *it != build && at.elapsed() <= IDLE_TIMEOUT;
+        !self.0.is_shared && !self.is_followed() && !last.iter().flatten().any(is_other)
     }
 
     /// When to write the next batch while views have no readers. The time is the same for all shards, so that their
@@ -159,6 +179,24 @@ mod tests {
         tokio::time::advance(2 * IDLE_TIMEOUT).await;
         reader_activity.record_read();
         assert!(!reader_activity.is_followed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_build_is_read_alone_once_the_readers_of_others_have_left() {
+        let readers = ReaderActivity::new(false);
+        let alone = || [1, 2].map(|build| readers.is_idle_besides(build));
+        assert_eq!(alone(), [true, true]);
+        readers.record_build(1);
+        assert_eq!(alone(), [true, false]);
+        readers.record_build(2);
+        readers.record_build(2);
+        assert_eq!(alone(), [false, false]);
+        tokio::time::advance(2 * IDLE_TIMEOUT).await;
+        readers.record_build(2);
+        assert_eq!(alone(), [false, true]);
+        readers.poll();
+        assert_eq!(alone(), [false, false]);
+        assert!(!ReaderActivity::new(true).is_idle_besides(1));
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::bulk_load::{BulkLoad, Phase};
 use super::{Writer, budget};
+use crate::pipeline::pacing::unqueued;
 use crate::pipeline::work::{Batch, Control, Found, Read, Work, far_behind_events};
 use crate::state::build::Build;
 use crate::state::error::StoreError;
@@ -247,7 +248,8 @@ impl Writer {
                 _ => 0,
             };
             Box::pin(self.store.set_extra_cache(free)).await;
-            let flushed = Box::pin(self.try_flush(load)).await;
+            let is_long = !self.store.is_shared();
+            let flushed = unqueued(Box::pin(self.try_flush(load)), is_long).await;
             Box::pin(self.store.set_extra_cache(0)).await;
             if let Err(error) = flushed {
                 Box::pin(self.give_up(&[load.build.id], &error)).await;
