@@ -1,6 +1,8 @@
 //! Folding stored streams into states, and the ports through which streams are read and written.
 
 pub mod builds;
+#[doc(hidden)]
+pub mod cache;
 pub(crate) mod compare;
 pub mod determinism;
 pub mod erasure;

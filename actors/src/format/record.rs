@@ -159,6 +159,30 @@ impl Record {
         end.saturating_sub(1)
     }
 
+    /// Sequence number of the last event.
+    pub(crate) fn last_sequence(&self) -> u64 {
+        (self.first_sequence + u64::from(self.event_count)).saturating_sub(1)
+    }
+
+    /// Encodes a record with only what a fold reads. The command, its key and its effects may tell of other aggregates.
+    pub(crate) fn only_events(&self) -> Result<Bytes, CodecError> {
+        let view = RecordView::open(&self.bytes)?;
+        let trailer = RecordTrailer {
+            circumstances: view.metadata()?,
+            ..RecordTrailer::default()
+        };
+        let head = RecordHead {
+            command: "",
+            key: "",
+            fingerprint: [0; 16],
+            flags: trailer.flags(),
+            traceparent: "",
+            ..view.head
+        };
+        let draft = Draft::build(&head, &view.encoded_events()?, trailer, None, None)?;
+        Ok(draft.finish(self.first_position))
+    }
+
     /// Reads a stored record.
     ///
     /// # Errors
@@ -374,10 +398,7 @@ impl Draft {
             flags: view.head.flags | FLAG_EFFECTS,
             ..view.head.clone()
         };
-        let events = EncodedEvents {
-            version: view.event_schema_version,
-            bytes: view.events[..view.events.len() - view.after_events()?.len()].to_vec(),
-        };
+        let events = view.encoded_events()?;
         let trailer = RecordTrailer {
             circumstances: view.metadata()?,
             request_id: view.request_id()?,
@@ -545,6 +566,13 @@ impl<'a> RecordView<'a> {
         }
         // Later releases may append fields.
         codec::take_borrowed(codec::take_sized(rest)?.0)
+    }
+
+    fn encoded_events(&self) -> Result<EncodedEvents, CodecError> {
+        Ok(EncodedEvents {
+            version: self.event_schema_version,
+            bytes: self.events[..self.events.len() - self.after_events()?.len()].to_vec(),
+        })
     }
 
     fn after_metadata(&self) -> Result<&'a [u8], CodecError> {

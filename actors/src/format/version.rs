@@ -11,6 +11,8 @@ pub const SHAPES_TYPE: &str = "_shapes";
 pub const BASE: u32 = 6;
 /// The newest format that this release reads and writes.
 pub const NEWEST: u32 = 7;
+/// From this format on, a view stores a large state as a snapshot and the records since.
+pub(crate) const STATE_TAILS: u32 = 7;
 
 /// The format to which a replica raises its directory before it stores this record.
 ///

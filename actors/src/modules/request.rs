@@ -155,6 +155,21 @@ pub(super) enum Request<'a> {
         events: &'a [EventRef<'a>],
         reconsiders: bool,
     },
+    /// Folds onto a state that is given as for `Decide`, and caches the result under `keep` instead of returning it.
+    Keep {
+        r#type: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        state: Option<&'a RawValue>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
+        keep: u64,
+        events: &'a [EventRef<'a>],
+    },
+    /// Asks for some fields of a cached state.
+    Fields {
+        token: u64,
+        names: Vec<&'a str>,
+    },
     Erase {
         r#type: &'a str,
         state: &'a RawValue,
@@ -272,7 +287,10 @@ pub(super) enum Request<'a> {
     },
     Row {
         view: &'a str,
-        state: &'a RawValue,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        state: Option<&'a RawValue>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
         meta: &'a ScriptMeta<'a>,
     },
     /// Runs a publication's mapping on an event, or on an erasure if `event` is `None`.
@@ -318,7 +336,11 @@ impl Request<'_> {
             engine,
             is_long: matches!(
                 self,
-                Self::Fold { .. } | Self::Cached { .. } | Self::Erase { .. }
+                Self::Fold { .. }
+                    | Self::Keep { .. }
+                    | Self::Cached { .. }
+                    | Self::Fields { .. }
+                    | Self::Erase { .. }
             ),
             is_command: matches!(
                 self,

@@ -91,7 +91,7 @@ impl Scripted {
         state.json(&*self.0.code.script, self.0.name)
     }
 
-    fn static_name(&self, event: &str) -> &'static str {
+    pub(super) fn static_name(&self, event: &str) -> &'static str {
         let current = self.0.event_names.iter().find(|name| **name == event);
         current.copied().unwrap_or_else(|| intern(event))
     }
@@ -312,6 +312,13 @@ impl Rules for Scripted {
         folded.map_err(|error| load_error(error, records))
     }
 
+    fn fold_shared(&self, state: &mut DynState, records: &[Record]) -> Result<(), LoadError> {
+        let (state, events) = (state.get_mut(), self.read_records(records, u64::MAX)?);
+        let kept = self.fold_kept(state, &events);
+        let folded = kept.map_or_else(|| self.advance(state, &events, false), Ok);
+        folded.map_err(|error| load_error(error, records))
+    }
+
     fn fold_each(&self, folds: &mut [(Replayed, &[Record])]) -> Vec<Result<(), LoadError>> {
         let mut batch = FoldBatch::default();
         for (folded, records) in folds.iter() {
@@ -349,6 +356,24 @@ impl Rules for Scripted {
 
     fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError> {
         Ok(RawValue::to_owned(&*self.json(state.get())?))
+    }
+
+    fn state_fields(
+        &self,
+        state: &DynState,
+        names: &mut dyn Iterator<Item = &str>,
+    ) -> Result<Box<RawValue>, RuleError> {
+        let kept = self.kept_fields(state.get(), names)?;
+        kept.map_or_else(|| self.state_json(state), Ok)
+    }
+
+    fn fetch_state(&self, state: &DynState) -> Result<(), RuleError> {
+        Ok(self.json(state.get()).map(drop)?)
+    }
+
+    fn state_weight(&self, state: &DynState) -> usize {
+        let state: &State = state.get();
+        state.known_bytes() + state.unserialized().1
     }
 
     fn state_value(&self, state: &DynState) -> Result<Value, RuleError> {

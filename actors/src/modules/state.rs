@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use super::request::{EventRef, Request, Script, ScriptError, read_reply};
 
 /// Limits the event data per call, because the engine's heap holds it all.
-const MAX_FOLD_BYTES: usize = 128 << 10;
+pub(super) const MAX_FOLD_BYTES: usize = 128 << 10;
 /// The maximum number of events sent along with a command when the engine has not cached the state. If there are more,
 /// they are first folded into the state's JSON in a separate call.
 const MAX_REFOLDED_EVENTS: usize = 8;
@@ -158,6 +158,19 @@ impl State {
     /// The state's size when it was last serialized.
     pub(super) fn known_bytes(&self) -> usize {
         self.held.lock().json.get().len()
+    }
+
+    /// The number and the size of the events that were applied since the state was last serialized.
+    pub(super) fn unserialized(&self) -> (usize, usize) {
+        let since = &self.held.lock().since;
+        (
+            since.len(),
+            since.iter().map(|it| it.data.get().len()).sum(),
+        )
+    }
+
+    pub(super) fn cached(&self) -> Option<Cached> {
+        self.held.lock().cached
     }
 
     pub(super) fn set_cached(&self, cached: Option<Cached>) {

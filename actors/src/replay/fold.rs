@@ -183,12 +183,22 @@ impl Replayed {
         records: &[Record],
         until: u64,
     ) -> Result<(), LoadError> {
+        self.fold_with(records, until, |state| rules.fold(state, records, until))
+    }
+
+    /// Like [`Self::fold`], but `apply` changes the state.
+    pub(crate) fn fold_with(
+        &mut self,
+        records: &[Record],
+        until: u64,
+        apply: impl FnOnce(&mut DynState) -> Result<(), LoadError>,
+    ) -> Result<(), LoadError> {
         let mut reached = self.sequence;
         for record in records {
             check_follows(record, reached)?;
             reached += u64::from(record.event_count);
         }
-        rules.fold(&mut self.state, records, until)?;
+        apply(&mut self.state)?;
         for record in records {
             let count = u64::from(record.event_count).min(until.saturating_sub(self.sequence));
             if count > 0 {

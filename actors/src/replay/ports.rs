@@ -12,6 +12,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::builds::Builds;
+use super::cache::FoldCache;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
 use crate::format::version;
@@ -193,6 +194,12 @@ pub trait Journal: Debug + Send + Sync + 'static {
     fn builds(&self) -> &Builds {
         static ONE: Builds = Builds::ONE;
         &ONE
+    }
+
+    /// The states that the readers of this journal's history share.
+    #[doc(hidden)]
+    fn folds(&self) -> &Arc<FoldCache> {
+        FoldCache::none()
     }
 
     /// Saves a snapshot asynchronously. It is a cache: losing it costs a replay.

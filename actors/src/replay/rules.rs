@@ -5,6 +5,7 @@
 mod native;
 mod values;
 
+use std::any::TypeId;
 use std::fmt::Debug;
 
 use serde_json::Value;
@@ -57,6 +58,9 @@ impl From<RuleError> for String {
     }
 }
 
+/// Tells the versions of an aggregate type's code apart, within one process.
+pub(crate) type CodeId = (TypeId, Option<u64>);
+
 /// The code of one aggregate type: how its events are folded, and how its states and events are encoded.
 ///
 /// It is used as a trait object, so that actors and replay are compiled once and not for each type.
@@ -81,6 +85,10 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
         None
     }
 
+    fn code(&self) -> CodeId {
+        (TypeId::of::<Self>(), self.revision())
+    }
+
     /// For a module's aggregate type, the runtime that its code was deployed under.
     fn runtime(&self) -> Option<u8> {
         None
@@ -94,6 +102,11 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
 
     /// Folds consecutive records, but no event beyond sequence number `until`. It does not panic.
     fn fold(&self, state: &mut DynState, records: &[Record], until: u64) -> Result<(), LoadError>;
+
+    /// Like [`Self::fold`], for a state that will be folded further. A module's engine may keep it.
+    fn fold_shared(&self, state: &mut DynState, records: &[Record]) -> Result<(), LoadError> {
+        self.fold(state, records, u64::MAX)
+    }
 
     /// Folds the records of several aggregates in one call to a module. Returns the results of the first few, or of
     /// none, and leaves the other states unchanged. It does not panic.
@@ -113,6 +126,23 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
 
     /// The state as JSON. It does not panic.
     fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError>;
+
+    /// Like [`Self::state_json`], but may leave out the fields that have other names.
+    fn state_fields(
+        &self,
+        state: &DynState,
+        _names: &mut dyn Iterator<Item = &str>,
+    ) -> Result<Box<RawValue>, RuleError> {
+        self.state_json(state)
+    }
+
+    /// Fetches a state that an engine keeps, so that encoding it needs none.
+    fn fetch_state(&self, _state: &DynState) -> Result<(), RuleError> {
+        Ok(())
+    }
+
+    /// Estimates the memory of a state, in bytes. It does not panic.
+    fn state_weight(&self, state: &DynState) -> usize;
 
     /// Like [`Self::state_json`], as a `Value`.
     fn state_value(&self, state: &DynState) -> Result<Value, RuleError>;

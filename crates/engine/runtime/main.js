@@ -6,7 +6,7 @@ import { buildRequest, readResponse } from "./calls.js";
 import { UNDECLARED } from "./changes.js";
 import { withClock } from "./clock.js";
 import { consume, readRecord, receive } from "./inboxes.js";
-import { native, seal } from "./json.js";
+import { isPlain, native, seal } from "./json.js";
 import { load } from "./load.js";
 import { inspectMade } from "./made.js";
 import { Runner } from "./runner.js";
@@ -20,7 +20,7 @@ import { uniqueValues } from "./unique.js";
  * number that the node assigns. The oldest entry is evicted first.
  */
 class StateCache {
-  /** @type {Map<number, {state: unknown, bytes: number}>} */
+  /** @type {Map<number, {state: unknown, bytes: number, previous: number | undefined}>} */
   #entries = new Map();
   #bytes = 0;
   /** The key of the last evicted state. Keys only increase, so the node can tell which states it must resend. */
@@ -45,12 +45,13 @@ class StateCache {
   /**
    * @param {number} keep
    * @param {unknown} state
+   * @param {number} [previous] The token of the state that this one was folded from, if that stays cached.
    */
-  set(keep, state) {
+  set(keep, state, previous) {
     // The state was sealed (checked and frozen) during this call, so `largestBytes` is an upper bound on its size. A
     // state that is larger than the cache evicts all others.
     const bytes = Math.min(native.largestBytes?.() ?? 0, this.capacity);
-    this.#entries.set(keep, { state, bytes });
+    this.#entries.set(keep, { state, bytes, previous });
     this.#bytes += bytes;
     if (this.#bytes <= this.capacity) return;
     for (const token of this.#entries.keys()) {
@@ -99,12 +100,14 @@ export function start(definition, cacheBytes, nextEvent, randomHex) {
     runner.enter(`the call ${name}`, "", hook);
     return module.calls[name];
   };
+  /** @type {(request: any) => any} */
+  const held = (request) => (request.token === undefined ? request : cache.get(request.token));
 
   /** @type {Record<string, (request: any) => object>} */
   const operations = {
     decide(request) {
       const { type, token, since, keep, command, body, context, trims } = request;
-      const before = token === undefined ? request : cache.get(token);
+      const before = held(request);
       if (!before) return NOT_CACHED;
       if (since !== undefined) {
         // Overwrite the state in place, so that the earlier one can be freed.
@@ -123,6 +126,22 @@ export function start(definition, cacheBytes, nextEvent, randomHex) {
     },
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),
+    keep(request) {
+      const { type, token, keep, events } = request;
+      const before = held(request);
+      if (!before) return NOT_CACHED;
+      const state = runner.fold(type, before.state, events, false, nextEvent);
+      // One earlier state stays, for the readers that are a step behind.
+      cache.delete(before.previous);
+      if (runner.step === events.length) cache.set(keep, state, token);
+      return { count: runner.step };
+    },
+    fields(request) {
+      const state = held(request)?.state;
+      if (!isPlain(state)) return NOT_CACHED;
+      const names = /** @type {string[]} */ (request.names).filter((name) => Object.hasOwn(state, name));
+      return { fields: Object.fromEntries(names.map((name) => [name, state[name]])) };
+    },
     erase: ({ type, state, context }) => runner.erase(type, state, context),
     unique: ({ type, state, id }) => uniqueValues(runner, type, state, id),
     present: ({ type, state, id, identity }) => ({ presented: runner.present(type, state, { id, ...identity }) }),
@@ -173,7 +192,10 @@ export function start(definition, cacheBytes, nextEvent, randomHex) {
     prepare: ({ call, body, key, time }) => buildRequest(enterCall(call, "request"), body, key, time),
     interpret: ({ call, body, reply, time }) => readResponse(enterCall(call, "response"), body, reply, time),
     project: ({ view, events, rows }) => runner.project(view, events, rows, nextEvent),
-    row: ({ view, state, meta }) => ({ row: runner.row(view, state, meta) }),
+    row(request) {
+      const found = held(request);
+      return found ? { row: runner.row(request.view, found.state, request.meta) } : NOT_CACHED;
+    },
     publish: ({ publication, type, event, meta, state }) => ({ event: runner.publish(publication, type, event, meta, state) }),
   };
 

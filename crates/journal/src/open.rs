@@ -23,6 +23,7 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::builds::Builds;
+use phalanx_actors::replay::cache::FoldCache;
 use phalanx_actors::replay::ports::{Clock, JournalError};
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -175,6 +176,7 @@ pub(crate) fn build(
         clock,
         shards,
         builds: opened.builds,
+        folds: Arc::new(FoldCache::new(options.fold_cache_bytes)),
         queue: Queue::default(),
         due_snapshots: DueSnapshots::default(),
         purge_wanted: Notify::new(),

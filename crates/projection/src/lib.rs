@@ -305,6 +305,7 @@ impl Projections {
             program,
             upkeep_due: Arc::clone(&upkeep_due),
             feed: Arc::clone(&deps.feed),
+            journal: Arc::clone(&deps.journal),
             streams: Arc::clone(&deps.streams),
             passes: Arc::new(Passes::new(
                 options.shards,

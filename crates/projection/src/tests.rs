@@ -8,6 +8,7 @@ mod edges;
 mod follow;
 mod hidden;
 pub(crate) mod kit;
+mod large_states;
 mod masks;
 mod poison;
 mod queries;

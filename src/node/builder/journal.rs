@@ -24,6 +24,7 @@ pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
         index_write_buffer_bytes: journal.index_write_buffer_bytes,
         block_cache_bytes: journal.block_cache_bytes,
         log_cache_bytes_per_shard: journal.log_cache_bytes_per_shard,
+        fold_cache_bytes: settings.actors.fold_cache_bytes,
         idempotency_retention: journal.key_lifetime(),
         waits_for_clocks: true,
         max_open_files: journal.max_open_files,

@@ -25,6 +25,7 @@ mod growth;
 mod inboxes;
 mod isolation;
 mod large;
+mod large_views;
 mod live;
 mod logs;
 mod many_rows;

@@ -13,6 +13,7 @@ use super::state_rows::STATE_TABLE;
 use super::table::Table;
 use super::workspace::{CachedRow, Workspace};
 use super::{Handled, HandlerError};
+use crate::replay::ports::Journal;
 
 /// The most rows that one [`Rows::delete_where`] may delete. They are all deleted in one transaction.
 const MAX_DELETED_ROWS: usize = 10_000;
@@ -201,6 +202,10 @@ impl<'a> Rows<'a> {
 
     pub(super) fn tables(&self) -> Arc<[Table]> {
         Arc::clone(&self.workspace.tables)
+    }
+
+    pub(super) fn journal(&self) -> Option<Arc<dyn Journal>> {
+        self.workspace.journal.clone()
     }
 
     /// Whether the handler runs only to discover rows to prefetch.

@@ -8,6 +8,7 @@ use super::rows::Rows;
 use super::state_rows::state_table;
 use super::table::{ColumnType, Table};
 use super::{EventMeta, Handled};
+use crate::api::names::StreamName;
 use crate::format::erasure::ERASED_EVENT;
 
 /// The settings of a scoped projection, in which each row belongs to one aggregate.
@@ -62,6 +63,11 @@ pub(super) struct DeleteOwned;
 
 impl Body for DeleteOwned {
     fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        // This node may have no replica that sees the tombstone, or the view may have been behind it.
+        let stream = StreamName::new(meta.aggregate_type, meta.aggregate_id);
+        if let (Some(journal), Ok(stream)) = (rows.journal(), stream) {
+            journal.folds().evict(&stream);
+        }
         rows.delete_owned(meta.aggregate_id)
     }
 

@@ -7,18 +7,20 @@
 
 mod batch;
 pub(super) mod columns;
+mod folder;
 pub(super) mod last_row;
+pub(super) mod stored;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use jiff::Timestamp;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
+use self::folder::{Folder, refusal};
+use self::stored::{StoredState, Update};
 use super::event::{Batcher, Body, DecodedEvent, DifferenceReporter, Handler, Origin};
 use super::extras::ColumnKind;
 use super::row::{Row, Value};
@@ -27,7 +29,10 @@ use super::table::{Column, ColumnType, Table};
 use super::{EventMeta, Handled, HandlerError, Stop};
 use crate::api::names::ShardId;
 use crate::format::record::{Record, RecordView};
-use crate::replay::fold::{LoadError, Replayed, guarded};
+use crate::format::version;
+use crate::replay::cache::{FoldCache, SharedState};
+use crate::replay::fold::{LoadError, guarded};
+use crate::replay::ports::Journal;
 use crate::replay::rules::{DynState, Rules};
 
 /// The name of a state view's private table. Its two underscores avoid a clash with the terms tables, which are named
@@ -37,21 +42,11 @@ pub const STATE_TABLE: &str = "__state";
 const TIME_FORMS: &str = "the state's field must be an RFC 3339 time with `Z` or an offset (such as \
     2026-11-21T08:30:00Z) or integer epoch milliseconds, and no later than 9999-12-30T22:00:00Z";
 
-/// The private table in which a state view keeps each aggregate's state. The column `state` is a snapshot in base64,
-/// and `failure` says why the aggregate is parked.
+/// The private table in which a state view keeps each aggregate's state, as [`stored`] describes. The column
+/// `failure` says why the aggregate is parked.
 pub(super) fn state_table() -> Table {
     let table = Table::new(STATE_TABLE, "id").text("id");
     table.text("state").nullable().text("failure").nullable()
-}
-
-/// The encoded state in a state-table row, without the snapshot's metadata.
-pub(super) fn state_bytes(rules: &dyn Rules, row: &[Value]) -> Option<Vec<u8>> {
-    let [_, Value::Text(snapshot), _] = row else {
-        return None;
-    };
-    let snapshot = BASE64.decode(&**snapshot).ok()?;
-    let encode = || rules.state_bytes(&rules.read_snapshot(&snapshot)?.state, 0);
-    guarded(|| Ok(encode().ok())).ok()?
 }
 
 /// A fingerprint of a state's version and JSON Schema, ignoring descriptions.
@@ -115,7 +110,7 @@ impl StateHandler {
 
 impl Handler for StateHandler {
     fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
-        let last = last_sequence(record);
+        let last = record.last_sequence();
         if last < from.max(record.first_sequence) {
             return;
         }
@@ -134,10 +129,6 @@ impl Handler for StateHandler {
     fn only(&self) -> Option<&[&'static str]> {
         None
     }
-}
-
-fn last_sequence(record: &Record) -> u64 {
-    (record.first_sequence + u64::from(record.event_count)).saturating_sub(1)
 }
 
 /// Merges each aggregate's events in the batch into its last event, and removes the earlier ones.
@@ -186,8 +177,8 @@ impl Body for StateEvent {
 
 /// What one code version derives from an aggregate's records.
 struct Derived {
-    state: DynState,
-    snapshot: String,
+    state: Arc<SharedState>,
+    update: Update,
     row: Result<Option<Row>, HandlerError>,
 }
 
@@ -201,43 +192,43 @@ enum Outcome {
 }
 
 /// The result of a fold that a batch has already made.
-type Folded = Result<Replayed, LoadError>;
-
-/// An aggregate's row in the state table. Its state is null before the first event.
-fn stored_row(rows: &mut Rows<'_>, id: &str) -> Result<Row, HandlerError> {
-    let stored = rows.get_at(rows.any_table(STATE_TABLE)?, id.into())?;
-    let stored = stored.unwrap_or_else(|| Row::default().with("state", Value::Null));
-    Ok(stored.with("id", id))
-}
-
-/// Whether this row of the state table is that of a parked aggregate.
-fn is_parked(stored: &Row) -> bool {
-    matches!(stored.get("failure"), Some(Value::Text(_)))
-}
+type Folded = Result<Arc<SharedState>, LoadError>;
 
 impl StateEvent {
+    /// A cross-check shares no folds, because it compares them.
+    fn folder<'a>(&'a self, journal: Option<&'a dyn Journal>) -> Folder<'a> {
+        let shared = journal.filter(|_| self.handler.cross_check.is_none());
+        let cache = shared.map_or(FoldCache::none(), Journal::folds);
+        Folder {
+            rules: &*self.handler.rules,
+            cache,
+            stream: &self.records[0].stream,
+        }
+    }
+
     /// Writes the aggregate's state and row. Folds the records, unless the result is given.
     fn write(&self, folded: Option<Folded>, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
-        let (id, states) = (meta.aggregate_id, rows.any_table(STATE_TABLE)?);
-        let stored = stored_row(rows, id)?;
+        let id = meta.aggregate_id;
+        let mut stored = StoredState::read(rows, id)?;
         if rows.is_looking_ahead() {
             return Ok(());
         }
-        let tables = rows.tables();
-        let derived = self.derive(folded, &stored, &tables[0], meta);
+        let (tables, journal) = (rows.tables(), rows.journal());
+        let journal = journal.as_deref();
+        let derived = self.derive(folded, &mut stored, journal, meta, rows);
         if let Some((handler, reporter)) = self.handler.cross_check.as_deref() {
             let former = Self {
                 handler: handler.clone(),
                 records: self.records.clone(),
             };
-            let expected = former.derive(None, &stored, &tables[0], meta);
+            let expected = former.derive(None, &mut stored, None, meta, rows);
             if former.outcome(&expected, &tables[0])? != self.outcome(&derived, &tables[0])? {
                 return Err(reporter.report().into());
             }
         }
-        let (snapshot, written) = match derived {
-            Ok(Derived { snapshot, row, .. }) => {
-                (Some(snapshot), row.and_then(|row| put_row(rows, id, row)))
+        let (update, written) = match derived {
+            Ok(Derived { update, row, .. }) => {
+                (Some(update), row.and_then(|row| put_row(rows, id, row)))
             }
             Err(error) => (None, Err(error)),
         };
@@ -247,34 +238,44 @@ impl StateEvent {
             Err(_) => return written,
         };
         if failure.is_some() {
-            self.withdraw_row(&stored, meta, rows)?;
-        } else if is_parked(&stored) {
+            self.withdraw_row(self.folder(journal), &mut stored, meta, rows)?;
+        } else if stored.failure().is_some() {
             last_row::set(rows, id, None)?;
         }
-        let mut stored = stored.with("failure", failure);
-        if let Some(snapshot) = snapshot {
-            stored.set("state", snapshot);
-        }
-        rows.put_at(states, stored)?;
+        stored.write(rows, update, failure)?;
         written
     }
 
     fn derive(
         &self,
         folded: Option<Folded>,
-        stored: &Row,
+        stored: &mut StoredState<'_>,
+        journal: Option<&dyn Journal>,
+        meta: &EventMeta<'_>,
+        rows: &mut Rows<'_>,
+    ) -> Result<Derived, HandlerError> {
+        let folder = self.folder(journal);
+        let state = match folded {
+            Some(folded) => folded.map_err(refusal)?,
+            None => catch_panic(|| folder.fold(stored, rows, &self.records))?,
+        };
+        // Until then, a member of an earlier release may fill the same tables.
+        let has_tails = journal.is_some_and(|it| it.accepted_format() >= version::STATE_TAILS);
+        let salt = has_tails.then(|| folder.cache.salt(folder.rules));
+        let update = catch_panic(|| stored.update(folder.rules, &state, &self.records, salt))?;
+        let row = self.row(&state.state, &rows.tables()[0], meta);
+        Ok(Derived { state, update, row })
+    }
+
+    fn row(
+        &self,
+        state: &DynState,
         table: &Table,
         meta: &EventMeta<'_>,
-    ) -> Result<Derived, HandlerError> {
-        let (state, snapshot) = catch_panic(|| self.fold(folded, stored))?;
-        let row = catch_panic(|| match &self.handler.row {
-            Some(row) => row.row(&state, meta),
-            None => self.fields(table, &state).map(Some),
-        });
-        Ok(Derived {
-            state,
-            snapshot,
-            row,
+    ) -> Result<Option<Row>, HandlerError> {
+        catch_panic(|| match &self.handler.row {
+            Some(row) => row.row(state, meta),
+            None => self.fields(table, state).map(Some),
         })
     }
 
@@ -289,7 +290,11 @@ impl StateEvent {
             Err(HandlerError(Stop::Refused(_))) => return Ok(Outcome::FoldRefused),
             Err(error) => return Err(error.clone()),
         };
-        let state = self.handler.rules.state_value(state).unwrap_or_default();
+        let state = self
+            .handler
+            .rules
+            .state_value(&state.state)
+            .unwrap_or_default();
         let values = |row: &Row| {
             let columns = table.columns.iter();
             columns.map(|it| row.get(&it.name).cloned()).collect()
@@ -301,66 +306,10 @@ impl StateEvent {
         }
     }
 
-    /// Returns the stored state, with the sequence number that it will reach, and the records to fold into it. Skips
-    /// records that are already folded, because a retry delivers them again.
-    fn pending(&self, stored: &Row) -> Result<(Replayed, &[Record]), HandlerError> {
-        let rules = &self.handler.rules;
-        let mut folded = match stored.text("state") {
-            Ok(text) => {
-                let bytes = BASE64.decode(text).map_err(unreadable)?;
-                rules.read_snapshot(&bytes).map_err(unreadable)?
-            }
-            Err(_none_yet) => Replayed::new(rules.initial()),
-        };
-        let known = (self.records).partition_point(|it| last_sequence(it) <= folded.sequence);
-        let records = &self.records[known..];
-        for record in records {
-            if record.first_sequence != folded.sequence + 1 {
-                let gap = format!(
-                    "event {} has not been applied to the view's stored state",
-                    folded.sequence + 1
-                );
-                let reason = stored.text("failure").unwrap_or(&gap);
-                return Err(Stop::Refused(reason.to_owned()).into());
-            }
-            folded.sequence = last_sequence(record);
-        }
-        Ok((folded, records))
-    }
-
-    /// Returns the new state and its base64 snapshot.
-    fn fold(
-        &self,
-        folded: Option<Folded>,
-        stored: &Row,
-    ) -> Result<(DynState, String), HandlerError> {
-        let rules = &self.handler.rules;
-        let folded = match folded {
-            Some(folded) => folded,
-            None => {
-                let (mut folded, records) = self.pending(stored)?;
-                let mut chunks = records.chunks(crate::replay::fold::CHUNK);
-                let result = chunks.try_for_each(|it| rules.fold(&mut folded.state, it, u64::MAX));
-                result.map(|()| folded)
-            }
-        };
-        let folded = folded.map_err(|error| match error {
-            LoadError::Journal(error) => HandlerError::unavailable(error.to_string()),
-            // Build the error directly: `HandlerError::refused` would mask the phrase by which callers detect an
-            // event that needs a newer binary.
-            LoadError::Fold { .. } => Stop::Refused(error.to_string()).into(),
-        })?;
-        let mut snapshot = Vec::new();
-        let written = rules.append_snapshot(&mut snapshot, &folded);
-        written.map_err(|error| {
-            HandlerError::refused(format!("the state cannot be stored: {error}"))
-        })?;
-        Ok((folded.state, BASE64.encode(snapshot)))
-    }
-
     /// Builds a row from the state's fields, matched by column name.
     fn fields(&self, table: &Table, state: &DynState) -> Result<Row, HandlerError> {
-        let state = self.handler.rules.state_json(state)?;
+        let mut names = field_columns(table).map(|it| &*it.name);
+        let state = self.handler.rules.state_fields(state, &mut names)?;
         let fields: BTreeMap<String, &RawValue> =
             serde_json::from_str(state.get()).unwrap_or_default();
         let mut row = Row::default();
@@ -389,13 +338,6 @@ impl StateEvent {
 /// Turns a panic into a refusal, preserving the kind of other errors.
 fn catch_panic<T>(run: impl FnOnce() -> Result<T, HandlerError>) -> Result<T, HandlerError> {
     guarded(|| Ok(run())).map_err(HandlerError::refused)?
-}
-
-fn unreadable(error: impl ToString) -> HandlerError {
-    let error = error.to_string();
-    HandlerError::refused(format!(
-        "the stored state cannot be read, so rebuild the view: {error}"
-    ))
 }
 
 /// Writes an aggregate's row, or deletes it.

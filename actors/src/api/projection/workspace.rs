@@ -16,6 +16,7 @@ use super::row::{Key, Value};
 use super::table::Table;
 use super::{Handled, HandlerError};
 use crate::api::names::Position;
+use crate::replay::ports::Journal;
 
 /// A cached row's values, or `None` if it does not exist.
 ///
@@ -142,6 +143,7 @@ pub struct Workspace {
     matches: Matches,
     capacity: usize,
     stored_form: Option<StoredForm>,
+    pub(super) journal: Option<Arc<dyn Journal>>,
     /// Gets an entry whenever a row's consecutive changes come from different shards. The entry holds the row's index
     /// in `changed` and the position of the earlier change.
     earlier: Vec<(usize, Position)>,
@@ -182,6 +184,7 @@ impl Workspace {
             matches: Matches::default(),
             capacity,
             stored_form: None,
+            journal: None,
             earlier: Vec::new(),
             event: Position {
                 shard: 0,
@@ -196,6 +199,13 @@ impl Workspace {
     #[must_use]
     pub fn with_stored_form(mut self, form: StoredForm) -> Self {
         self.stored_form = Some(form);
+        self
+    }
+
+    /// Lets a state view share folds with the other readers of this journal's history, and use its newest format.
+    #[must_use]
+    pub fn with_journal(mut self, journal: Arc<dyn Journal>) -> Self {
+        self.journal = Some(journal);
         self
     }
 

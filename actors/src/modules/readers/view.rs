@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use serde::Deserialize;
 
 use super::batch::{CrossCheck, ViewEvent};
-use super::check_exact;
 use super::prefetch::Prefetch;
 use super::rows::{self, Fields, Layouts};
+use super::{check_exact, kept};
 use crate::api::names::ShardId;
 use crate::api::projection::{
     Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
@@ -373,14 +373,23 @@ struct MadeRow<'a> {
 
 impl RowOfState for ScriptedRow {
     fn row(&self, state: &DynState, meta: &EventMeta<'_>) -> Result<Option<Row>, HandlerError> {
-        let state = self.rules.state_json(state)?;
-        check_exact(&state)?;
-        let request = Request::Row {
+        let (script, meta) = (&*self.view.code.script, ScriptMeta::from(meta));
+        let request = |state, token| Request::Row {
             view: self.view.name(),
-            state: &state,
-            meta: &ScriptMeta::from(meta),
+            state,
+            token,
+            meta: &meta,
         };
-        let (output, _) = request.exchange(&*self.view.code.script, None)?;
+        let kept = (state.as_any().downcast_ref())
+            .map(|state| kept::ask(script, state, |token| request(None, Some(token))));
+        let output = match kept.transpose()?.flatten() {
+            Some(output) => output,
+            None => {
+                let json = self.rules.state_json(state)?;
+                check_exact(&json)?;
+                request(Some(&json), None).exchange(script, None)?.0
+            }
+        };
         let MadeRow { row } = read_reply(&output)?;
         row.map(|fields| self.view.layouts.view.row(&fields))
             .transpose()

@@ -125,6 +125,11 @@ impl<A: Aggregate> Rules for Native<A> {
         fold::to_json(state.get::<A::State>()).map_err(RuleError::new)
     }
 
+    /// A state takes about twice its encoded size.
+    fn state_weight(&self, state: &DynState) -> usize {
+        2 * state_hash::encoded_len(self, state)
+    }
+
     fn state_value(&self, state: &DynState) -> Result<Value, RuleError> {
         serde_json::to_value(state.get::<A::State>()).map_err(RuleError::new)
     }

@@ -38,7 +38,7 @@ impl Size<'_> {
 }
 
 #[rustfmt::skip]
-fn sizes(settings: &mut Settings) -> [Size<'_>; 10] {
+fn sizes(settings: &mut Settings) -> [Size<'_>; 11] {
     let Settings { http, cluster, journal, actors, projections, .. } = settings;
     let shards = usize::try_from(cluster.shards.max(1)).unwrap_or(usize::MAX);
     let least_resident = actors.max_concurrent_activations.max(1000);
@@ -48,6 +48,7 @@ fn sizes(settings: &mut Settings) -> [Size<'_>; 10] {
         // The weight is 2, because the limit counts encoded bytes and a state takes more space in memory.
         ("actors.max_resident_bytes", &mut actors.max_resident_bytes, 2, 2 * MIB),
         ("actors.state_cache_bytes", &mut actors.state_cache_bytes, 1, 2 * MIB),
+        ("actors.fold_cache_bytes", &mut actors.fold_cache_bytes, 1, MIB),
         // Weight 2: the limit applies separately to request bodies and to states being sent.
         ("actors.max_in_flight_bytes", &mut actors.max_in_flight_bytes, 2, least_bodies),
         ("http.max_buffered_bytes", &mut http.max_buffered_bytes, 1, least_bodies),

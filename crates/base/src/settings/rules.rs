@@ -100,6 +100,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("actors.max_resident", 1, 100_000_000),
     ("actors.max_resident_bytes", 4096, 1_099_511_627_776),
     ("actors.state_cache_bytes", 0, 1_099_511_627_776),
+    ("actors.fold_cache_bytes", 0, 1_099_511_627_776),
     ("actors.idle_timeout_s", 1, 86_400),
     ("actors.snapshot_every_events", 1, 1_000_000),
     ("actors.snapshot_on_passivation_events", 1, 1_000_000),

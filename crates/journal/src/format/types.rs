@@ -53,6 +53,8 @@ pub struct JournalOptions {
     /// Bytes of the newest log entries that are cached per shard. Entries that are not yet written or not yet
     /// applied stay in memory even above this limit.
     pub log_cache_bytes_per_shard: usize,
+    /// The size of the cache of states that the readers of this journal share.
+    pub fold_cache_bytes: usize,
     /// How long an idempotency key is remembered, from the time of its command.
     pub idempotency_retention: Duration,
     /// Whether no idempotency key expires until [`Journal::set_clock_lead`](crate::Journal::set_clock_lead)
@@ -79,6 +81,7 @@ impl JournalOptions {
             index_write_buffer_bytes: 16 << 20,
             block_cache_bytes: 128 << 20,
             log_cache_bytes_per_shard: 1 << 20,
+            fold_cache_bytes: 64 << 20,
             idempotency_retention: Duration::from_secs(24 * 3600),
             waits_for_clocks: false,
             max_open_files: 512,

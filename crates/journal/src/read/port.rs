@@ -1,11 +1,13 @@
 //! Implements the actors' `ports::Journal` trait.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use jiff::Timestamp;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::builds::Builds;
+use phalanx_actors::replay::cache::FoldCache;
 use phalanx_actors::replay::ports::{self, BoxFuture, DiskSpace, JournalError};
 
 use crate::Journal;
@@ -143,6 +145,10 @@ impl ports::Journal for Journal {
 
     fn accepted_format(&self) -> u32 {
         self.0.format.accepted()
+    }
+
+    fn folds(&self) -> &Arc<FoldCache> {
+        &self.0.shared.folds
     }
 
     fn builds(&self) -> &Builds {

@@ -112,7 +112,7 @@ fn may_be_erased(shared: &Shared, shard: ShardId, stream: &StreamName) -> bool {
     !matches!(shared.shard(shard).map(is_erased), Some(Ok(false)))
 }
 
-/// Deletes the snapshots of the streams whose tombstones are among the records.
+/// Deletes the snapshots and cached states of the streams whose tombstones are among the records.
 fn delete_erased_snapshots(
     batch: &mut Batch,
     shared: &Shared,
@@ -122,6 +122,7 @@ fn delete_erased_snapshots(
     let records = records.iter().map(|applied| &applied.record);
     for record in records.filter(|record| erasure::is_tombstone(record)) {
         let stream = &record.stream;
+        shared.folds.evict(stream);
         // Failure is harmless: reads already ignore an erased stream's snapshots, and the purge deletes them again.
         if let Err(error) = erasure_index::delete_snapshots(batch, &*shared.disk, shard, stream) {
             phalanx_base::warn!(shard, %stream, %error, "failed to delete an erased stream's snapshots");

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::builds::Builds;
+use phalanx_actors::replay::cache::FoldCache;
 use phalanx_actors::replay::ports::JournalError;
 use tokio::sync::Notify;
 
@@ -29,6 +30,7 @@ pub(crate) struct Shared {
     pub(crate) shards: Vec<Shard>,
     pub(crate) queue: Queue,
     pub(crate) builds: Builds,
+    pub(crate) folds: Arc<FoldCache>,
     pub(crate) due_snapshots: DueSnapshots,
     /// Wakes the task that purges.
     pub(crate) purge_wanted: Notify,

@@ -17,7 +17,7 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::format::retries::Retry;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
-use phalanx_actors::replay::ports::{Clock, Feed, Streams};
+use phalanx_actors::replay::ports::{Clock, Feed, Journal, Streams};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_base::timeline::Timeline;
@@ -109,6 +109,7 @@ pub(crate) enum ProjectorError {
 #[derive(Debug, Clone)]
 pub(crate) struct ProjectorContext {
     pub(crate) feed: Arc<dyn Feed>,
+    pub(crate) journal: Arc<dyn Journal>,
     pub(crate) passes: Arc<Passes>,
     pub(crate) streams: Arc<dyn Streams>,
     pub(crate) recorder: Option<Arc<dyn RetryRecorder>>,

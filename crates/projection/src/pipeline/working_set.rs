@@ -74,7 +74,8 @@ impl WorkingSet {
 
     fn job(&mut self, mut events: Vec<DecodedEvent>) -> Job {
         let workspace = self.update.workspace.take().unwrap_or_else(|| {
-            let workspace = Workspace::new(self.build.tables.clone(), self.cache_rows);
+            let workspace = Workspace::new(self.build.tables.clone(), self.cache_rows)
+                .with_journal(Arc::clone(&self.context.journal));
             Box::new(match self.context.is_shared {
                 true => workspace.with_stored_form(StoredForm {
                     most_key_bytes: MAX_BYTES,

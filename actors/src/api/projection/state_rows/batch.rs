@@ -5,11 +5,13 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::{Folded, StateEvent, catch_panic, stored_row};
+use super::folder::Start;
+use super::stored::StoredState;
+use super::{Folded, StateEvent, catch_panic};
 use crate::api::projection::event::{Batcher, Body as _, DecodedEvent};
-use crate::api::projection::row::Row;
 use crate::api::projection::rows::Rows;
 use crate::api::projection::workspace::{Slice, Workspace};
+use crate::replay::fold::Replayed;
 
 /// An engine stops a batch after a short time, so more folds would be prepared in vain.
 const MAX_FOLDS: usize = 64;
@@ -26,20 +28,43 @@ impl StateEvent {
         events.iter().map_while(companion).collect()
     }
 
-    /// Returns results for the first few events, or for none.
-    fn fold_all(&self, batch: &[(&DecodedEvent, &Self)], stored: &[Row]) -> Vec<Folded> {
-        let pending = batch.iter().zip(stored).take(MAX_FOLDS);
-        let pending = pending.map_while(|((_, body), row)| catch_panic(|| body.pending(row)).ok());
-        let mut folds = Vec::from_iter(pending);
-        let results = self
-            .handler
-            .rules
-            .fold_each(&mut folds)
-            .into_iter()
-            .zip(folds);
-        results
-            .map(|(result, (folded, _))| result.map(|()| folded))
-            .collect()
+    /// Returns results for the first few events, or for none. A large state is folded alone.
+    fn fold_all(
+        &self,
+        batch: &[(&DecodedEvent, &Self)],
+        stored: &mut [StoredState<'_>],
+        rows: &mut Rows<'_>,
+    ) -> Vec<Folded> {
+        let (rules, journal) = (&*self.handler.rules, rows.journal());
+        // For each event, its cached result or the lineage of its fold.
+        let (mut plans, mut folds) = (Vec::new(), Vec::new());
+        let small = stored.iter_mut().take_while(|it| it.head.is_none());
+        for ((_, body), stored) in batch.iter().zip(small).take(MAX_FOLDS) {
+            let folder = body.folder(journal.as_deref());
+            let (folded, lineage, records) = match catch_panic(|| {
+                folder.start(stored, rows, &body.records)
+            }) {
+                Ok((Start::Cached(state), [])) => {
+                    plans.push((folder, Ok(state)));
+                    continue;
+                }
+                Ok((Start::Cached(state), rest)) => (Replayed::clone(&state), state.lineage, rest),
+                Ok((Start::Loaded(folded, lineage), rest)) => (folded, lineage, rest),
+                Err(_) => break,
+            };
+            plans.push((folder, Err(lineage)));
+            folds.push((folded, records));
+        }
+        let mut results = rules.fold_each(&mut folds).into_iter().zip(folds);
+        let results = plans.into_iter().map_while(|(folder, plan)| match plan {
+            Ok(state) => Some(Ok(state)),
+            Err(lineage) => {
+                let (result, (mut folded, records)) = results.next()?;
+                let result = folded.fold_with(records, u64::MAX, |_| result);
+                Some(result.map(|()| folder.cache.keep(rules, folder.stream, folded, lineage)))
+            }
+        });
+        results.collect()
     }
 }
 
@@ -55,21 +80,21 @@ impl Batcher for StateEvent {
         // Ask for every row before stopping at a miss, so that they are loaded together.
         let stored = batch
             .iter()
-            .map(|(event, _)| stored_row(&mut rows, event.stream.id()).ok());
+            .map(|(event, _)| StoredState::read(&mut rows, event.stream.id()).ok());
         let stored = Vec::from_iter(stored);
         if let Some(wants) = workspace.take_misses() {
             return Slice::new(0, Some(wants));
         }
-        let stored = Vec::from_iter(stored.into_iter().map_while(|it| it));
+        let mut stored = Vec::from_iter(stored.into_iter().map_while(|it| it));
         let mut folded = Vec::new().into_iter();
         for (at, (event, body)) in batch.iter().enumerate() {
             if folded.len() == 0 {
                 if at > 0 && is_late() {
                     return Slice::new(at, None);
                 }
-                folded = self
-                    .fold_all(&batch[at..], stored.get(at..).unwrap_or_default())
-                    .into_iter();
+                let stored = stored.get_mut(at..).unwrap_or_default();
+                let mut rows = Rows::new(workspace, None);
+                folded = self.fold_all(&batch[at..], stored, &mut rows).into_iter();
             }
             let written =
                 workspace.apply(event, |rows| body.write(folded.next(), &event.meta(), rows));

@@ -5,12 +5,15 @@
 
 use serde_json::Value as Json;
 
-use super::{STATE_TABLE, StateEvent, catch_panic, is_parked, put_row};
+use super::folder::Folder;
+use super::stored::StoredState;
+use super::{STATE_TABLE, StateEvent, catch_panic, put_row};
 use crate::api::projection::event::Handler as _;
 use crate::api::projection::row::{Row, Value, moment};
 use crate::api::projection::rows::Rows;
 use crate::api::projection::table::{Column, ColumnType, Table};
 use crate::api::projection::{EventMeta, Handled, HandlerError, Stop};
+use crate::replay::fold::Replayed;
 
 /// Follows the aggregate's id in the key of its last valid row.
 pub const LAST_ROW_SUFFIX: &str = "/row";
@@ -54,38 +57,43 @@ pub(super) fn set(rows: &mut Rows<'_>, id: &str, values: Option<&[Value]>) -> Ha
 }
 
 impl StateEvent {
-    /// Withdraws the row of an aggregate whose newest state gives no valid one. `stored` is its row in the state table
-    /// before this event.
+    /// Withdraws the row of an aggregate whose newest state gives no valid one. `stored` is its state before this event.
     pub(super) fn withdraw_row(
         &self,
-        stored: &Row,
+        folder: Folder<'_>,
+        stored: &mut StoredState<'_>,
         meta: &EventMeta<'_>,
         rows: &mut Rows<'_>,
     ) -> Handled {
         let (id, tables) = (meta.aggregate_id, rows.tables());
         // A cache miss runs this again, so it should come before the folds.
         rows.values_at(0, id.into())?;
-        let mut was_valid = !is_parked(stored);
+        let mut was_valid = stored.failure().is_none();
         // The records were folded together, but a state between them may give the last valid row.
-        let pending = catch_panic(|| self.pending(stored)).map(|(_, records)| records);
-        let mut steps = Vec::new();
-        if let Ok([earlier @ .., _]) = pending {
-            for record in earlier {
+        let put_earlier_rows = || {
+            let earlier = &self.records[..self.records.len() - 1];
+            if earlier.is_empty() {
+                return Ok(());
+            }
+            let mut folded = Replayed::clone(&*folder.fold(stored, rows, &[])?);
+            let mut steps = Vec::new();
+            for record in stored.unfolded(folded.sequence, earlier)? {
                 (self.handler).decode(meta.position.shard, record, 1, &mut steps);
             }
-        }
-        let mut stored = stored.clone();
-        for (event, step) in (steps.iter()).filter_map(|it| Some((it, it.body::<Self>()?))) {
-            let derived = match step.derive(None, &stored, &tables[0], &event.meta()) {
-                Err(HandlerError(Stop::Refused(_))) => break,
-                derived => derived?,
-            };
-            stored.set("state", derived.snapshot);
-            match derived.row.and_then(|row| put_row(rows, id, row)) {
-                Ok(()) => was_valid = true,
-                Err(HandlerError(Stop::Refused(_))) => {}
-                Err(error) => return Err(error),
+            for (event, step) in (steps.iter()).filter_map(|it| Some((it, it.body::<Self>()?))) {
+                folder.fold_onto(&mut folded, &step.records)?;
+                let row = self.row(&folded.state, &tables[0], &event.meta());
+                match row.and_then(|row| put_row(rows, id, row)) {
+                    Ok(()) => was_valid = true,
+                    Err(HandlerError(Stop::Refused(_))) => {}
+                    Err(error) => return Err(error),
+                }
             }
+            Ok(())
+        };
+        match catch_panic(put_earlier_rows) {
+            Ok(()) | Err(HandlerError(Stop::Refused(_))) => {}
+            Err(error) => return Err(error),
         }
         if was_valid {
             let last = rows.values_at(0, id.into())?;

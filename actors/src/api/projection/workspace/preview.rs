@@ -12,8 +12,11 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::{Halt, Loaded, Stored, Workspace};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::extras::is_derived;
-use crate::api::projection::state_rows::{STATE_TABLE, sorted, state_bytes};
-use crate::api::projection::{ColumnKind, DecodedEvent, Key, ProjectionDefinition, Table, Value};
+use crate::api::projection::state_rows::stored::StateParts;
+use crate::api::projection::state_rows::{STATE_TABLE, sorted};
+use crate::api::projection::{
+    ColumnKind, DecodedEvent, Key, ProjectionDefinition, Table, Value, owner_of,
+};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::record::Record;
 
@@ -112,7 +115,7 @@ impl Preview {
                 digests.add(&self.definition, table, row);
             }
         }
-        let [_, exact, unordered] = digests.sums;
+        let [_, exact, unordered] = digests.sums(&self.definition);
         [exact, unordered]
     }
 
@@ -192,10 +195,11 @@ impl Preview {
 }
 
 /// Order-independent digests of a view's rows, with which stored rows are compared with a [`Preview`].
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct RowDigests {
-    /// The digest of the rows, followed by the two of [`Preview::state_digests`].
-    pub sums: [u64; 3],
+    rows: u64,
+    /// By aggregate.
+    states: HashMap<String, StateParts>,
     /// The estimated memory that the rows take in a preview.
     pub bytes: usize,
 }
@@ -210,17 +214,28 @@ impl RowDigests {
 
     /// Adds a row of the table with this index.
     pub fn add(&mut self, definition: &ProjectionDefinition, table: usize, row: &[Value]) {
-        let (table, [rows, exact, unordered]) = (&definition.tables[table], &mut self.sums);
+        let table = &definition.tables[table];
         self.bytes += ENTRY_BYTES + row_bytes(row);
-        *rows = rows.wrapping_add(row_hash(table, row, has_key_order(definition)));
+        self.rows = (self.rows).wrapping_add(row_hash(table, row, has_key_order(definition)));
         if table.name == STATE_TABLE
-            && let Some(rules) = definition.compiled_sources().0.values().next()
-            && let Some(mut bytes) = state_bytes(&**rules, row)
+            && let Some(Value::Text(key)) = row.first()
         {
-            *exact = exact.wrapping_add(xxh3_64(&bytes));
-            bytes.sort_unstable();
-            *unordered = unordered.wrapping_add(xxh3_64(&bytes));
+            let parts = self.states.entry(owner_of(key).to_owned());
+            parts.or_default().add(row);
         }
+    }
+
+    /// The digest of the rows, followed by the two of [`Preview::state_digests`].
+    #[must_use]
+    pub fn sums(&self, definition: &ProjectionDefinition) -> [u64; 3] {
+        let (mut exact, mut unordered) = (Wrapping(0), Wrapping(0));
+        let rules = definition.compiled_sources().0.values().next();
+        for mut bytes in (self.states.values()).filter_map(|it| it.state_bytes(&**rules?)) {
+            exact += xxh3_64(&bytes);
+            bytes.sort_unstable();
+            unordered += xxh3_64(&bytes);
+        }
+        [self.rows, exact.0, unordered.0]
     }
 }
 

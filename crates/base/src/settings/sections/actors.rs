@@ -27,6 +27,11 @@ pub struct ActorSettings {
     ///
     /// Default 268435456 (256 MiB), range 0 to 1099511627776.
     pub state_cache_bytes: usize,
+    /// Cache for the states that views, watches and publications fold, in bytes; 0 turns it off. They share it, so
+    /// each event is folded once. One aggregate may take a quarter of the cache.
+    ///
+    /// Default 67108864 (64 MiB), range 0 to 1099511627776.
+    pub fold_cache_bytes: usize,
     /// Idle time after which an aggregate is passivated, in seconds. Passivation may happen up to 12.5%
     /// later.
     ///
@@ -76,6 +81,7 @@ impl Default for ActorSettings {
             max_resident: 50_000,
             max_resident_bytes: 256 * 1024 * 1024,
             state_cache_bytes: 256 * 1024 * 1024,
+            fold_cache_bytes: 64 * 1024 * 1024,
             idle_timeout_s: 120,
             snapshot_every_events: 256,
             snapshot_on_passivation_events: 16,

@@ -322,7 +322,7 @@ impl<'a> Comparer<'a> {
         if digests.bytes > MAX_ROW_BYTES {
             return Err(CompareError::TooLarge);
         }
-        Ok((digests.sums, offsets?.0))
+        Ok((digests.sums(definition), offsets?.0))
     }
 
     /// Returns the next records of the view's types, which may be none.
@@ -361,7 +361,7 @@ impl<'a> Comparer<'a> {
             true => as_stored(value),
             false => value,
         };
-        preview.row_digests(&stored_form).sums
+        preview.row_digests(&stored_form).sums(&self.definition)
     }
 
     /// Throttles the comparison, and ends it if it is no longer needed.

@@ -204,6 +204,24 @@ async fn a_changed_private_state_rebuilds_the_view_and_the_order_of_a_set_does_n
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_large_private_state_is_compared_with_its_tail() {
+    let mut world = World::new();
+    let deposit = |cents: i64| AccountEvent::MoneyDeposited {
+        amount_cents: cents << 32,
+        reference: None,
+    };
+    long_stream::<Edited<0>>(&mut world, "a");
+    world.commit::<Edited<0>>("a", &Vec::from_iter((-1000..=1000).map(deposit)));
+    assert_eq!(run::<Balances<0>>(&world, 1).await, (1, vec![5050]));
+    for program in 1..=3 {
+        world.commit::<Edited<0>>("a", &[deposit(2000 + program), deposit(-2000 - program)]);
+        let program = program.cast_unsigned();
+        assert_eq!(run::<Balances<0>>(&world, program).await, (1, vec![5050]));
+    }
+    assert_eq!(run::<Balances<1>>(&world, 4).await, (2, vec![5050]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_program_that_differs_adds_nothing_to_the_former_rows() {
     let mut world = World::new();
     world.open("a", "ada", "EUR");
