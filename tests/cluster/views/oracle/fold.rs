@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::rules::Rules;
+use super::rules::{PADDING_BYTES, Rules};
 use crate::views::bills::UNLUCKY;
 
 pub(super) struct View {
@@ -95,6 +95,9 @@ pub(super) fn states(log: &[Charge], rules: Rules) -> BTreeMap<&str, Value> {
         let state = states.entry(charge.bill.as_str()).or_default();
         let total = state["total"].as_i64().unwrap_or(0) + charge.amount * rules.evolve_helper;
         *state = json!({"person": charge.person, "total": total});
+        if let Some((_, bytes)) = PADDING_BYTES.iter().find(|it| it.0 == charge.person) {
+            state["padding"] = "x".repeat(*bytes).into();
+        }
     }
     states
 }

@@ -122,6 +122,8 @@ pub(super) struct Run {
     verify_sample: u64,
     /// A small buffer makes even short rebuilds use a bulk load.
     rebuild_buffer_bytes: u64,
+    /// A small cache holds only a few of the padded states.
+    fold_cache_bytes: u64,
     directory: PathBuf,
     server: Option<Postgres>,
     /// The databases of the default store and of `reports`; `None` for SQLite.
@@ -151,6 +153,7 @@ impl Run {
             imported_amount: None,
             activations: Vec::new(),
             rebuild_buffer_bytes: if seed % 5 < 3 { 8192 } else { 256 << 20 },
+            fold_cache_bytes: if seed % 4 < 2 { 150_000 } else { 64 << 20 },
             verify_sample: if seed.is_multiple_of(3) { 1000 } else { 0 },
             directory: directory.to_owned(),
             databases: [server.as_ref().filter(|_| seed % 4 == 2), server.as_ref()]
@@ -206,12 +209,14 @@ impl Run {
         let backup = self.backup();
         let verify_sample = self.verify_sample;
         let rebuild_buffer_bytes = self.rebuild_buffer_bytes;
+        let fold_cache_bytes = self.fold_cache_bytes;
         move |setup| {
             // A restarted node gets shards back, so that the next kill meets a leader too.
             load::patient(setup)
                 .balancing()
                 .set("MODULES__VERIFY_SAMPLE", verify_sample)
                 .set("ACTORS__SNAPSHOT_EVERY_EVENTS", 16)
+                .set("ACTORS__FOLD_CACHE_BYTES", fold_cache_bytes)
                 .set("PROJECTIONS__STORE", &store)
                 .set("PROJECTIONS__REBUILD_BUFFER_BYTES", rebuild_buffer_bytes)
                 .with_config(&format!("[stores.reports]\nurl = \"{reports}\"\n"))

@@ -7,6 +7,9 @@ use crate::views::bills::module_path;
 
 pub(super) const MODULES: [&str; 2] = ["bills", "owned"];
 
+/// A charge of these people pads its bill's state, so that views store it in parts, and that it stays in an engine.
+pub(super) const PADDING_BYTES: [(&str, usize); 2] = [("bob", 7000), ("eve", 20_000)];
+
 /// The factors by which parts of the code multiply amounts.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rules {
@@ -86,6 +89,7 @@ impl Rules {
         } = self;
         let source = std::fs::read_to_string(module_path(module)).expect("the module is there");
         let source = source.replace("export default", "const m =");
+        let paddings = serde_json::json!(PADDING_BYTES);
         match module {
             "bills" => format!(
                 "{}
@@ -94,6 +98,8 @@ impl Rules {
                 Object.assign(events.Charged, {{version: 2, upcast: {{1: it => ({{...it, amount: it.amount * {upcaster}}})}}}});
                 commands.Pad = {{decide: () => Array(64).fill({{type: 'Padded'}})}};
                 events.Padded = {{evolve: it => it}};
+                const {{evolve}} = events.Charged, paddings = Object.fromEntries({paddings}.map(([person, bytes]) => [person, 'x'.repeat(bytes)]));
+                events.Charged.evolve = (state, data) => ({{...evolve(state, data), padding: paddings[data.person]}});
                 m.views.person_totals.store = 'reports';
                 export default m;",
                 source
