@@ -174,7 +174,7 @@ pub(crate) fn map_tombstone<E>(
     })
 }
 
-/// A [`Replayed`] state of the mapping's aggregate type.
+/// The folded state that a mapping keeps between the records of a stream.
 pub(crate) type AnyState = Box<dyn Any + Send + Sync>;
 
 /// A public event and its place in the stream.
@@ -233,7 +233,8 @@ impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
                 return Ok(cached);
             }
             let folded = states::before(&Native::<A>::new(), journal, shard, record).await?;
-            let folded: Replayed<A::State> = folded.map(DynState::into_inner);
+            // From here on the mapping folds a copy in place, which is cheaper than a shared copy for each event.
+            let folded: Replayed<A::State> = Replayed::clone(&folded).map(DynState::into_inner);
             Ok(Some(Box::new(folded) as AnyState))
         })
     }

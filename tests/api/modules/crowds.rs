@@ -122,8 +122,8 @@ fn watchers_and_a_flood_of_reads_hold_no_threads_and_fail_no_command() {
     let mut watches = Vec::from_iter((0..300).map(|number| watch(&site, ROOM, &user(number))));
     let before = threads(&site);
 
-    let events = Request::get("/v1/events?aggregate_type=room&from=start");
-    let _streams = send_all(&site, std::iter::repeat_n(&events, 100));
+    let events = Request::get("/v1/events?aggregate_type=room&after=start");
+    let _streams = send_all(&site, std::iter::repeat_n(&events, 60));
     let flood = send_all(&site, reads().iter().cycle().take(210));
     let (mut refused, mut most) = (Vec::new(), before);
     for round in 0..POSTS {

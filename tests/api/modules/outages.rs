@@ -62,7 +62,8 @@ fn requests() -> Vec<Request> {
     let reads = [
         "aggregates/tally/cached",
         "aggregates/tally/old/events",
-        "aggregates/tally/old?at_sequence=1",
+        // A state at a sequence number may come from the cache of folded states.
+        "aggregates/tally/old?as_of=2999-01-01T00:00:00Z",
         "aggregates/tally/cached/diff?from=1&to=2",
         "events/search",
         "export",

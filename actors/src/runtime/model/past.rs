@@ -163,13 +163,13 @@ impl CommandModel {
                 .await
                 .map_err(|error| error.into_failure(stream))?;
             still_serves(&shard_term)?;
-            let Some((mut view, state)) = found else {
+            let Some((mut view, folded)) = found else {
                 return Ok(None);
             };
             view.term = shard_term.term();
             view.charge = self.charge(view.state.get().len())?;
             if let Some(audience) = audience {
-                view = audience.show(&*erased.rules, &state, view, &self.0.services)?;
+                view = audience.show(&*erased.rules, &folded.state, view, &self.0.services)?;
             }
             Ok(Some(view))
         };

@@ -21,13 +21,14 @@ use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
 use crate::format::variant::Mismatch;
 use crate::modules;
+use crate::replay::cache::{self, FoldCache, SharedState};
 use crate::replay::compare;
-use crate::replay::fold::{self, Bound, LoadError, Replayed};
+use crate::replay::fold::{self, Bound, LoadError};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
 use crate::replay::import::StreamImport;
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
-use crate::replay::rules::{DynState, RuleError, Rules};
+use crate::replay::rules::{RuleError, Rules};
 use crate::replay::states;
 use crate::replay::verify::{self, StreamCheck};
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Instruction, Key, stored_views};
@@ -37,7 +38,7 @@ use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::Decider;
 
-type PastState = (StateView, DynState);
+type PastState = (StateView, Arc<SharedState>);
 
 #[derive(Debug)]
 pub(crate) struct ErasedType {
@@ -315,7 +316,7 @@ impl ErasedType {
     }
 
     /// Returns the state after each event of `record`, to match [`Self::events`]. `cache` carries the latest state
-    /// between calls, so that the stream's next record needs no replay.
+    /// between calls, so that the stream's next record needs no replay even if the shared cache has dropped it.
     pub(crate) fn states_after<'a>(
         &'a self,
         journal: &'a dyn Journal,
@@ -324,12 +325,14 @@ impl ErasedType {
         cache: &'a mut Option<AnyState>,
     ) -> BoxFuture<'a, Result<Vec<Box<RawValue>>, LoadError>> {
         Box::pin(async move {
-            let cached = cache.take().and_then(|it| it.downcast::<Replayed>().ok());
+            let cached = cache
+                .take()
+                .and_then(|it| it.downcast::<Arc<SharedState>>().ok());
             let mut folded = match cached.filter(|it| it.sequence + 1 == record.first_sequence) {
                 Some(folded) => folded,
                 None => Box::new(states::before(&*self.rules, journal, shard, record).await?),
             };
-            let states = states::after_each(&*self.rules, &mut folded, record)?;
+            let states = states::after_each(&*self.rules, journal.folds(), &mut folded, record)?;
             if !folded.is_unverified {
                 *cache = Some(folded);
             }
@@ -360,17 +363,20 @@ impl ErasedType {
         at: At,
     ) -> BoxFuture<'a, Result<Option<PastState>, LoadError>> {
         Box::pin(async move {
-            let bound = match at {
-                At::Sequence(sequence) => Bound {
-                    sequence,
-                    ..Bound::NEWEST
-                },
-                At::Time(time) => Bound {
-                    time_us: time.as_microsecond(),
-                    ..Bound::NEWEST
-                },
+            let rules = &*self.rules;
+            let folded = match at {
+                At::Sequence(sequence) => {
+                    cache::state_at(rules, journal, shard, stream, sequence).await?
+                }
+                At::Time(time) => {
+                    let bound = Bound {
+                        time_us: time.as_microsecond(),
+                        ..Bound::NEWEST
+                    };
+                    let (folded, _) = fold::replay(rules, journal, shard, stream, bound).await?;
+                    FoldCache::none().insert(rules, stream, folded)
+                }
             };
-            let (folded, _) = fold::replay(&*self.rules, journal, shard, stream, bound).await?;
             if folded.sequence == 0 {
                 return Ok(None);
             }
@@ -389,7 +395,7 @@ impl ErasedType {
                 term: 0,
                 charge: None,
             };
-            Ok(Some((view, folded.state)))
+            Ok(Some((view, folded)))
         })
     }
 
