@@ -1,5 +1,6 @@
 //! The [`Rules`] of an aggregate type in a module.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -22,6 +23,7 @@ use crate::format::state_hash::StateHash;
 use crate::format::variant::json_text;
 use crate::format::variant::{self, Mismatch};
 use crate::replay::builds::SnapshotOrigin;
+use crate::replay::compare;
 use crate::replay::fold::{LoadError, Replayed};
 use crate::replay::rules::{DynEvent, DynState, RuleError, Rules};
 
@@ -345,13 +347,19 @@ impl Rules for Scripted {
         Ok(self.advance(state.get_mut(), &events, false)?)
     }
 
-    fn evolve_reconsidered(
+    fn fold_range(
         &self,
         state: &mut DynState,
-        events: &[DynEvent],
-    ) -> Result<(), RuleError> {
-        let events: Vec<_> = events.iter().map(|it| Event::as_ref(it.get())).collect();
-        Ok(self.advance(state.get_mut(), &events, true)?)
+        records: &[Record],
+        range: RangeInclusive<u64>,
+        reconsiders: bool,
+    ) -> Result<(), LoadError> {
+        let (first, records) = (*range.start(), compare::overlapping(records, &range));
+        let events = self.read_records(records, *range.end())?;
+        let earlier = (records.first()).map_or(0, |it| first.saturating_sub(it.first_sequence));
+        let events = events.get(earlier as usize..).unwrap_or_default();
+        let folded = self.advance(state.get_mut(), events, reconsiders);
+        folded.map_err(|error| error.into_load_error(|step| first + step as u64))
     }
 
     fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError> {

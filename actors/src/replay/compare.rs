@@ -5,17 +5,17 @@
 //! history fails only that request, and does not mean that the real aggregate is broken.
 //!
 //! Invariant: the two histories differ only because of the inserted events. So only the recorded events after the
-//! first insertion are recomputed for the hypothetical state ([`Rules::evolve_reconsidered`]); earlier ones are
+//! first insertion are recomputed for the hypothetical state ([`Rules::fold_range`]); earlier ones are
 //! folded as stored.
 
 use std::iter::Peekable;
+use std::ops::RangeInclusive;
 use std::vec::IntoIter;
 
 use super::fold::{self, Bound, CHUNK, LoadError, Replayed};
 use super::history::Compared;
 use super::ports::{self, Journal};
 use super::rules::{DynEvent, DynState, RuleError, Rules};
-use crate::api::evolution::Upcast;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{EventView, Failure, FailureKind, StateView};
 use crate::format::record::{Record, RecordView};
@@ -73,16 +73,33 @@ impl<'a> Branch<'a> {
         Ok(branch)
     }
 
-    /// Recomputes the events recorded at `sequence` for the hypothetical state and folds them. Then folds the events
-    /// that are inserted after them.
-    pub(crate) fn step(&mut self, sequence: u64, recorded: &[DynEvent]) -> Result<(), BranchError> {
-        let at = Err(sequence);
-        fold::guarded_rules(|| self.rules.evolve_reconsidered(&mut self.state, recorded))
-            .map_err(|reason| BranchError { at, reason })?;
-        self.insert(sequence)
+    /// Recomputes the recorded events in `range` for the hypothetical state, and folds them and the inserted events.
+    /// Those between two insertions are folded together, which saves calls to a module.
+    fn fold(
+        &mut self,
+        stream: &StreamName,
+        records: &[Record],
+        range: RangeInclusive<u64>,
+    ) -> Result<(), Failure> {
+        let (mut first, last) = range.into_inner();
+        while first <= last {
+            let end = (self.waiting.peek()).map_or(last, |it| it.after_sequence.clamp(first, last));
+            let folded = (self.rules).fold_range(&mut self.state, records, first..=end, true);
+            folded.map_err(|error| match error {
+                LoadError::Fold { sequence, reason } => Failure::from(BranchError {
+                    at: Err(sequence),
+                    reason: RuleError::Failed(reason),
+                }),
+                LoadError::Journal(_) => error.into_failure(stream),
+            })?;
+            self.insert(end)?;
+            first = end + 1;
+        }
+        Ok(())
     }
 
-    fn insert(&mut self, sequence: u64) -> Result<(), BranchError> {
+    /// Folds the events that are inserted after the recorded event `sequence`.
+    pub(crate) fn insert(&mut self, sequence: u64) -> Result<(), BranchError> {
         while let Some(insertion) = self.waiting.next_if(|i| i.after_sequence == sequence) {
             let event = std::slice::from_ref(&insertion.event);
             let at = Ok(insertion.place);
@@ -144,7 +161,7 @@ pub(crate) async fn what_if(
         stream,
         &mut actual,
         u64::MAX,
-        |sequence, recorded| branch.step(sequence, recorded).map_err(Failure::from),
+        |records, range| branch.fold(stream, records, range),
     )
     .await?;
     if actual.sequence == 0 {
@@ -199,20 +216,23 @@ pub(crate) async fn between(
         return Ok(None);
     }
     let before = view(rules, shard, stream, &folded)?;
-    let mut events = Vec::new();
+    let mut events: Vec<EventView> = Vec::new();
     let mut reached = from;
     // Upcasters may drop events, so reading `MAX_EVENTS_BETWEEN` stored events may not fill the list.
     while folded.sequence == reached && reached < to && events.len() < MAX_EVENTS_BETWEEN {
         reached = to.min(reached.saturating_add(MAX_EVENTS_BETWEEN as u64));
-        let name = |sequence_number, recorded: &[DynEvent]| {
-            if events.len() < MAX_EVENTS_BETWEEN {
-                events.extend(recorded.iter().map(|event| EventView {
+        let mut list = |sequence_number, event: &DynEvent| {
+            let last = events.last().map(|it| it.sequence_number);
+            if events.len() < MAX_EVENTS_BETWEEN || last == Some(sequence_number) {
+                events.push(EventView {
                     event_type: rules.event_name(event).unwrap_or_default().into(),
                     sequence_number,
                     data: None,
-                }));
+                });
             }
-            Ok(())
+        };
+        let name = |records: &[Record], range: RangeInclusive<u64>| {
+            each_event(rules, records, &range, &mut list).map_err(|it| it.into_failure(stream))
         };
         walk(rules, journal, shard, stream, &mut folded, reached, name).await?;
     }
@@ -233,8 +253,8 @@ pub(crate) async fn between(
     }))
 }
 
-/// Advances `folded` to sequence number `until`. Before folding each stored event, calls `visit` with the events
-/// that it upcasts to: usually one, possibly several or none.
+/// Advances `folded` to sequence number `until`. After each read, calls `visit` with its records and the sequence
+/// numbers that it has folded.
 async fn walk(
     rules: &dyn Rules,
     journal: &dyn Journal,
@@ -242,32 +262,22 @@ async fn walk(
     stream: &StreamName,
     folded: &mut Replayed,
     until: u64,
-    mut visit: impl FnMut(u64, &[DynEvent]) -> Result<(), Failure>,
+    mut visit: impl FnMut(&[Record], RangeInclusive<u64>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     while folded.sequence < until {
+        let first = folded.sequence + 1;
         let records = journal
-            .fetch_stream(shard, stream, folded.sequence + 1, CHUNK)
+            .fetch_stream(shard, stream, first, CHUNK)
             .await
             .map_err(|error| LoadError::from(error).into_failure(stream))?;
-        for record in &records {
-            if folded.sequence >= until {
-                return Ok(());
-            }
-            let events = unfolded_events(rules, record, folded)
-                .map_err(|error| error.into_failure(stream))?;
-            for (sequence, recorded) in events {
-                if sequence > until {
-                    return Ok(());
-                }
-                let recorded = recorded.events();
-                visit(sequence, recorded)?;
-                fold::guarded_rules(|| rules.evolve(&mut folded.state, recorded))
-                    .map_err(|reason| LoadError::of_code(sequence, reason).into_failure(stream))?;
-                folded.position = record.first_position + (sequence - record.first_sequence);
-                folded.sequence = sequence;
-                folded.last_time_us = record.time_us;
-            }
-        }
+        let Some(record) = records.first() else {
+            return Ok(());
+        };
+        // The first record may be partly folded. Count it from its start, but fold only its remaining events.
+        folded.sequence = folded.sequence.min(record.first_sequence.saturating_sub(1));
+        let apply = |state: &mut DynState| rules.fold_range(state, &records, first..=until, false);
+        (folded.fold_with(&records, until, apply)).map_err(|error| error.into_failure(stream))?;
+        visit(&records, first..=folded.sequence)?;
         if ports::reached_end(&records, CHUNK) {
             return Ok(());
         }
@@ -277,26 +287,36 @@ async fn walk(
     Ok(())
 }
 
-/// A sequence number and its upcast events.
-type NumberedEvent = (u64, Upcast<DynEvent>);
+/// Those of the consecutive records that have an event in `range`.
+pub(crate) fn overlapping<'a>(records: &'a [Record], range: &RangeInclusive<u64>) -> &'a [Record] {
+    let is_earlier = |it: &Record| it.first_sequence + u64::from(it.event_count) <= *range.start();
+    let records = &records[records.partition_point(is_earlier)..];
+    &records[..records.partition_point(|it| it.first_sequence <= *range.end())]
+}
 
-/// The events of `record` that `folded` does not include yet, with their sequence numbers.
-fn unfolded_events(
+/// Calls `visit` with each event that the stored events in `range` upcast to: usually one for each sequence number,
+/// possibly several or none. `visit` may panic.
+pub(super) fn each_event(
     rules: &dyn Rules,
-    record: &Record,
-    folded: &Replayed,
-) -> Result<Vec<NumberedEvent>, LoadError> {
-    fold::check_not_erased(record)?;
-    let broken = |error| LoadError::of_code(record.first_sequence, error);
-    let expected = folded.sequence + 1;
-    if record.first_sequence > expected {
-        return Err(broken(RuleError::Failed(format!(
-            "event {expected} is missing"
-        ))));
+    records: &[Record],
+    range: &RangeInclusive<u64>,
+    visit: &mut dyn FnMut(u64, &DynEvent),
+) -> Result<(), LoadError> {
+    for record in overlapping(records, range) {
+        let events = fold::guarded_rules(|| rules.decode_all(&RecordView::open(&record.bytes)?));
+        let events = events.map_err(|error| LoadError::of_code(record.first_sequence, error))?;
+        let numbered = (record.first_sequence..).zip(events);
+        for (sequence, upcast) in numbered.filter(|(at, _)| range.contains(at)) {
+            let visited = fold::guarded(|| {
+                for event in upcast.events() {
+                    visit(sequence, event);
+                }
+                Ok(())
+            });
+            visited.map_err(|reason| LoadError::Fold { sequence, reason })?;
+        }
     }
-    let events = fold::guarded_rules(|| rules.decode_all(&RecordView::open(&record.bytes)?));
-    let numbered = (record.first_sequence..).zip(events.map_err(broken)?);
-    Ok(numbered.filter(|(at, _)| *at >= expected).collect())
+    Ok(())
 }
 
 fn view(

@@ -7,6 +7,7 @@ mod values;
 
 use std::any::TypeId;
 use std::fmt::Debug;
+use std::ops::RangeInclusive;
 
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -116,13 +117,15 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
 
     fn evolve(&self, state: &mut DynState, events: &[DynEvent]) -> Result<(), RuleError>;
 
-    /// Like [`Self::evolve`], but first passes each event to the aggregate's `reconsider`, which may recompute it from
-    /// the preceding state.
-    fn evolve_reconsidered(
+    /// Folds those events of consecutive records whose sequence numbers are in `range`. If `reconsiders`, each event
+    /// first passes the aggregate's `reconsider`, which may recompute it from the preceding state. It does not panic.
+    fn fold_range(
         &self,
         state: &mut DynState,
-        events: &[DynEvent],
-    ) -> Result<(), RuleError>;
+        records: &[Record],
+        range: RangeInclusive<u64>,
+        reconsiders: bool,
+    ) -> Result<(), LoadError>;
 
     /// The state as JSON. It does not panic.
     fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError>;

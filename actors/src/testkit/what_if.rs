@@ -40,8 +40,9 @@ pub fn what_if<A: Aggregate>(
     let mut branch =
         Branch::new(&rules, state, fork, inserted).unwrap_or_else(|broken| panic!("{broken:?}"));
     for (sequence, event) in (fork + 1..).zip(&history[shared..]) {
+        Native::<A>::evolve_reconsidered(branch.state.get_mut(), event);
         branch
-            .step(sequence, &[DynEvent::new(event.clone())])
+            .insert(sequence)
             .unwrap_or_else(|broken| panic!("{broken:?}"));
     }
     if let Some(beyond) = branch.first_unapplied() {

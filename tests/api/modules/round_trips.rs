@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::bills::send_all;
 use super::engines::kill_engines;
-use super::{Modules as _, item, post, tally, text, two_shards};
+use super::{Modules as _, assert_refused, item, post, tally, text, two_shards};
 use crate::cases::Fixture;
 
 /// The cache of an engine with 8 MiB holds fewer than twenty of these states.
@@ -108,6 +108,38 @@ fn commands_that_wait_together_share_calls_and_keep_their_own_states_and_times()
             }
         }
     }
+}
+
+#[test]
+fn a_what_if_or_a_difference_folds_many_events_in_one_call() {
+    // Each command stores three events, which are numbered like their amounts.
+    let site = serving(
+        "t.commands.Add.decide = (_, __, {sequence}) => [1, 2, 3].map((n) => ({type: 'Added', data: {amount: sequence + n}}));
+        t.events.Added.reconsider = (_, {amount}) => ({amount: 2 * amount});
+        t.events.Added.evolve = ({total}, {amount}) => {
+          if (total < 0 && amount === 2 * 800) throw new Error('overdrawn');
+          return {total: total + amount};
+        };",
+    );
+    for _ in 0..300 {
+        site.add("tally/a", 0);
+    }
+    let what_if = |amount: i64| {
+        let insert =
+            |after| json!({"after_sequence": after, "type": "Added", "data": {"amount": amount}});
+        let body = json!({"insert": [insert(4), insert(500), insert(900)]});
+        site.answer(&post("/v1/aggregates/tally/a/what-if", body))
+    };
+    let calls = calls_of(&site, || {
+        let (answer, total) = (what_if(7).json(), 900 * 901 / 2);
+        assert_eq!(answer["actual"]["state"]["total"], total);
+        let hypothetical = &answer["hypothetical"]["state"]["total"];
+        assert_eq!(*hypothetical, 10 + 2 * (total - 10) + 3 * 7);
+        let difference = site.get("/v1/aggregates/tally/a/diff?from=4&to=800");
+        assert_eq!(difference["difference"][0]["value"], 800 * 801 / 2);
+    });
+    assert!(calls < 40.0, "{calls} calls");
+    assert_refused(&what_if(-1_000_000), 422, "what-if-failed", "event 800 ");
 }
 
 #[test]

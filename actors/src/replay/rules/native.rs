@@ -1,6 +1,7 @@
 //! The [`Rules`] of an [`Aggregate`], which is compiled into the binary.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -49,6 +50,12 @@ impl<A: Aggregate> Native<A> {
         view: &RecordView<'_>,
     ) -> Result<Vec<Upcast<A::Event>>, CodecError> {
         decode_each(view, |event| self.schema.decode(event))
+    }
+
+    /// Folds a recorded event into a hypothetical state.
+    pub(crate) fn evolve_reconsidered(state: &mut A::State, event: &A::Event) {
+        let event = A::reconsider(state, event);
+        A::evolve(state, &event);
     }
 
     fn fold_record(
@@ -109,16 +116,18 @@ impl<A: Aggregate> Rules for Native<A> {
         Ok(())
     }
 
-    fn evolve_reconsidered(
+    fn fold_range(
         &self,
         state: &mut DynState,
-        events: &[DynEvent],
-    ) -> Result<(), RuleError> {
-        for event in events {
-            let event = A::reconsider(state.get(), event.get());
-            A::evolve(state.get_mut(), &event);
-        }
-        Ok(())
+        records: &[Record],
+        range: RangeInclusive<u64>,
+        reconsiders: bool,
+    ) -> Result<(), LoadError> {
+        let state = state.get_mut();
+        compare::each_event(self, records, &range, &mut |_, event| match reconsiders {
+            true => Self::evolve_reconsidered(state, event.get()),
+            false => A::evolve(state, event.get()),
+        })
     }
 
     fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError> {
