@@ -21,6 +21,7 @@ const sealed = new WeakMap();
  *   changedKeys?: (value: object, other: object) => string[],
  *   changedRange?: (value: unknown[], other: unknown[]) => [start: number, end: number],
  *   largestBytes?: () => number,
+ *   weigh?: (value: unknown) => number,
  * }}
  */
 export const native = {};

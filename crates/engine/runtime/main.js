@@ -87,13 +87,14 @@ function write(reply) {
 /**
  * @param {unknown} definition The default export.
  * @param {number} cacheBytes
+ * @param {number} maxStateBytes
  * @param {() => boolean} nextEvent Resets the CPU limit, and returns whether the call has time for another event.
  * @param {(bytes: number) => string} randomHex
  */
-export function start(definition, cacheBytes, nextEvent, randomHex) {
+export function start(definition, cacheBytes, maxStateBytes, nextEvent, randomHex) {
   const { module, manifest: described } = load(definition);
   const manifest = JSON.stringify(described);
-  const runner = new Runner(module, randomHex, { replaysWithZones: true });
+  const runner = new Runner(module, randomHex, { replaysWithZones: true, maxStateBytes });
   const cache = new StateCache(cacheBytes);
   /** @type {(name: string, hook: string) => Record<string, any>} */
   const enterCall = (name, hook) => {

@@ -17,6 +17,7 @@ import { checkState } from "./states.js";
 import { isChangedInPlace, isEqual, isValidData, originalBody, validData } from "./unchanged.js";
 import { uniqueChange } from "./unique.js";
 import { RUNTIME } from "./version.js";
+import { MAX_STATE_BYTES, checkGrowth } from "./weight.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
 /**
@@ -52,15 +53,16 @@ export class Runner {
    * library had cached the zone's offsets during `decide`, and so needed no lookup.
    * @param {Record<string, any>} module
    * @param {(bytes: number) => string} randomHex
-   * @param {{replaysWithZones?: boolean}} options
+   * @param {{replaysWithZones?: boolean, maxStateBytes?: number}} options
    */
-  constructor(module, randomHex, { replaysWithZones = false } = {}) {
+  constructor(module, randomHex, { replaysWithZones = false, maxStateBytes = MAX_STATE_BYTES } = {}) {
     /** Whether the module has the rules that a version which an earlier release stored is spared. */
     this.isCurrent = RUNTIME >= 2 && module.api >= 3;
     this.module = module;
     this.random = new Random(randomHex);
     this.reads = new Reads(this.isCurrent ? module : {});
     this.replaysWithZones = replaysWithZones;
+    this.maxStateBytes = maxStateBytes;
   }
 
   /** Names the module function that ran last, for error messages. */
@@ -116,6 +118,8 @@ export class Runner {
     for (let index = 0; index < events.length; index++) {
       const event = /** @type {Event} */ (events[index]);
       state = this.#evolve(type, state, event.type, event.data, true);
+      // Check after each event, because a replay may serialize the state between two events of one command.
+      checkGrowth(state, earlier, this.maxStateBytes);
       const definition = aggregate.events[event.type];
       if (definition.effects === undefined) continue;
       this.#hook = "effects";

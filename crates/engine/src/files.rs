@@ -44,6 +44,7 @@ pub(crate) const RUNTIME: &[(&str, &str)] = runtime_files!(
     "reads.js",
     "rows.js",
     "unique.js",
+    "weight.js",
     "runner.js",
     "inboxes.js",
     "transactions.js",

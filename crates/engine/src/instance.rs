@@ -28,6 +28,8 @@ const CACHE_SHARE: usize = 4;
 /// Replaying events may use this multiple of the heap limit, because the starting state and the remaining events are
 /// on the heap too.
 const LONG_CALL_HEAPS: usize = 3;
+/// The heap that QuickJS may need for each byte of a call's input: two as a string, and three more to read that.
+const HEAP_PER_INPUT_BYTE: usize = 5;
 /// Replaying events may use this multiple of the stack, because it reaches `evolve` through other frames than a
 /// command does, and the frames of another build may be larger.
 const LONG_CALL_STACKS: usize = 2;
@@ -177,8 +179,11 @@ impl Instance {
             true => (LONG_CALL_HEAPS, LONG_CALL_STACKS),
             false => (1, 1),
         };
-        let heap_bytes = reporter.limits.heap_bytes.saturating_mul(heaps);
-        reporter.begin_call(is_long, heap_bytes);
+        // The input's text comes on top of the limit, because escapes can make it far larger than the state in it. But a
+        // command never gets more than a replay.
+        let heap = reporter.limits.heap_bytes;
+        let for_input = (HEAP_PER_INPUT_BYTE * input.len()).min((LONG_CALL_HEAPS - 1) * heap);
+        reporter.begin_call(is_long, heap * heaps + for_input);
         runtime.set_max_stack_size(MAX_STACK_BYTES * stacks);
         self.random.begin_call();
         math::select(self.runtime);
@@ -293,7 +298,13 @@ fn start<'js>(
     let random_hex = move |count: u16| random.hex(count);
     let random_hex = Function::new(ctx.clone(), random_hex)?;
     let cache_bytes = limits.heap_bytes / CACHE_SHARE;
-    let arguments = (module, cache_bytes, next_event, random_hex);
+    let arguments = (
+        module,
+        cache_bytes,
+        limits.max_state_bytes as f64,
+        next_event,
+        random_hex,
+    );
     let exports: Object<'_> = start.call(arguments)?;
     exports.prop("values", values)?;
     // Freeze last, because libraries add registries to `globalThis` while loading.

@@ -35,6 +35,8 @@ pub struct Limits {
     pub cpu: Duration,
     /// The heap of one module in one engine.
     pub heap_bytes: usize,
+    /// The weight beyond which no command may enlarge a state.
+    pub max_state_bytes: usize,
     /// Prints `console.log` and stack traces, and repeats every command.
     pub is_development: bool,
 }

@@ -10,6 +10,7 @@ fn engines(is_development: bool) -> Engines {
     let limits = Limits {
         cpu: Duration::from_secs(1),
         heap_bytes: 32 << 20,
+        max_state_bytes: 4 << 20,
         is_development,
     };
     Engines::new(Host::Threads, 1, limits)

@@ -8,6 +8,7 @@ mod compare;
 mod copy;
 mod descriptor;
 mod keys;
+mod raw;
 mod read;
 mod seal;
 #[cfg(test)]
@@ -17,9 +18,10 @@ mod write;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use rquickjs::{Array, Atom, Ctx, Error, Filter, Function, Object, Result, Value};
+use rquickjs::{Array, Ctx, Error, Function, Object, Result, Value};
 
 use self::keys::Keys;
+use self::raw::PrivateField;
 
 /// `Number.MAX_SAFE_INTEGER`.
 const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
@@ -27,7 +29,7 @@ const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
 /// `runtime/json.js`.
 const MAX_DEPTH: usize = 100;
 
-/// The heap size of an empty sealed object.
+/// The heap size of an empty sealed object. All these weights must match `runtime/weight.js`.
 const OBJECT_BYTES: usize = 128;
 /// The heap per property or element.
 const ENTRY_BYTES: usize = 32;
@@ -35,6 +37,11 @@ const ENTRY_BYTES: usize = 32;
 /// An upper bound on a string's heap size.
 fn string_bytes(length: usize) -> usize {
     32 + 2 * length
+}
+
+/// Less than a string's size, because objects often share their keys.
+fn key_bytes(length: usize) -> usize {
+    16 + 2 * length
 }
 
 /// A value's size. It is stored on each sealed (checked and frozen) object, so that the object need not
@@ -50,6 +57,14 @@ struct Size {
 impl Size {
     fn flat(bytes: usize) -> Self {
         Self { bytes, height: 0 }
+    }
+
+    #[inline(always)]
+    fn add_entry(&mut self, entry: Self) {
+        // The sum can overflow, so saturate. An object is counted once per reference to it, so a state's
+        // estimated size can double with each event.
+        self.bytes = (self.bytes.saturating_add(entry.bytes)).saturating_add(ENTRY_BYTES);
+        self.height = self.height.max(entry.height);
     }
 
     /// Packs `bytes` and `height` into one integer that an `f64` holds exactly. Storing them in two fields
@@ -88,14 +103,15 @@ struct Values<'js> {
     keys: Keys<'js>,
     object_prototype: Option<Object<'js>>,
     array_prototype: Option<Object<'js>>,
-    checked_length: Function<'js>,
+    array_iterator: Value<'js>,
+    is_well_formed: Function<'js>,
     check_key: Function<'js>,
     visit: Function<'js>,
     shallow_copy: Function<'js>,
     within: Function<'js>,
     prevent_extensions: Function<'js>,
     /// The private field, invisible to JavaScript, that stores a sealed object's `Size`.
-    mark: Atom<'js>,
+    mark: PrivateField<'js>,
     /// The heap size of the largest value that has been sealed (checked and frozen) during the current call.
     largest_bytes: Cell<usize>,
 }
@@ -122,22 +138,19 @@ impl<'js> Values<'js> {
 /// The garbage collector cannot see what a Rust closure holds. The returned function must therefore stay unreachable
 /// from JavaScript, or the context could never be freed.
 pub(crate) fn install<'js>(ctx: &Ctx<'js>, exports: &Object<'js>) -> Result<Function<'js>> {
-    let marked: Object<'js> = ctx.eval("new class { #sealed }")?;
     let values = Rc::new(Values {
         ctx: ctx.clone(),
         keys: Keys::new(),
         object_prototype: Object::new(ctx.clone())?.get_prototype(),
         array_prototype: Array::new(ctx.clone())?.get_prototype(),
-        checked_length: exports.get("checkedLength")?,
+        array_iterator: exports.get("arrayIterator")?,
+        is_well_formed: exports.get("isWellFormed")?,
         check_key: exports.get("checkKey")?,
         visit: exports.get("visit")?,
         shallow_copy: exports.get("shallowCopy")?,
         within: exports.get("within")?,
         prevent_extensions: exports.get("preventExtensions")?,
-        mark: marked
-            .own_keys(Filter::new().private())
-            .next()
-            .ok_or(Error::Unknown)??,
+        mark: PrivateField::new(ctx)?,
         largest_bytes: Cell::new(0),
     });
     let native: Object<'js> = exports.get("native")?;
@@ -151,6 +164,7 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, exports: &Object<'js>) -> Result<Func
     export!("read", read(input));
     export!("seal", seal(value, is_new));
     export!("largestBytes", largest_bytes());
+    export!("weigh", weigh(value));
     export!("copyRow", copy_row(row, columns, sorts));
     export!("write", write(reply));
     let changed_keys = Function::new(ctx.clone(), compare::changed_keys)?;

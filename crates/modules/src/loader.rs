@@ -183,6 +183,7 @@ impl Loader {
         let limits = Limits {
             cpu: Duration::from_millis(settings.cpu_limit_ms),
             heap_bytes: settings.heap_bytes,
+            max_state_bytes: settings.state_limit(),
             is_development,
         };
         let engines = Arc::new(Engines::new(host, engine_count, limits));

@@ -20,6 +20,7 @@ const TYPESCRIPT_EXTENSIONS: [&str; 4] = ["ts", "mts", "cts", "tsx"];
 const PROBE_LIMITS: Limits = Limits {
     cpu: Duration::from_millis(500),
     heap_bytes: 1 << 30,
+    max_state_bytes: usize::MAX,
     is_development: false,
 };
 

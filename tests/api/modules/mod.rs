@@ -53,6 +53,7 @@ mod second_api;
 mod sent_transactions;
 mod shared_rows;
 mod shortcuts;
+mod state_limit;
 mod stores;
 mod tables;
 mod third_api;

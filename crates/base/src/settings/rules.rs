@@ -118,6 +118,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("modules.engines", 0, 128),
     ("modules.cpu_limit_ms", 10, 60_000),
     ("modules.heap_bytes", 8_388_608, 2_147_483_648),
+    ("modules.max_state_bytes", 0, 268_435_456),
     ("modules.max_source_bytes", 1024, 67_108_864),
     ("modules.verify_sample", 0, 1_000_000),
     ("projections.batch_bytes", 4096, 16_777_216),
@@ -156,6 +157,7 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     elections(settings, &mut found);
     messages(settings, &mut found);
     admission(settings, &mut found);
+    module_states(settings, &mut found);
     backup::check(&settings.backup, &mut found);
     cluster::check(settings, &mut found);
     sinks::check(settings, &mut found);
@@ -413,6 +415,17 @@ fn admission(settings: &Settings, found: &mut Vec<Violation>) {
     }
     if activations.1 > resident.1 {
         found.push(pair(activations, "must not be more than", resident));
+    }
+}
+
+fn module_states(settings: &Settings, found: &mut Vec<Violation>) {
+    let modules = &settings.modules;
+    if modules.max_state_bytes > modules.largest_state_limit() {
+        found.push(pair(
+            ("modules.max_state_bytes", modules.max_state_bytes),
+            "must not be more than an eighth of",
+            ("modules.heap_bytes", modules.heap_bytes),
+        ));
     }
 }
 

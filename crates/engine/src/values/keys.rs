@@ -1,4 +1,4 @@
-//! Caches property keys, so that common ones are converted and checked only once.
+//! Caches property keys, so that common ones are converted only once.
 
 use std::cell::{Ref, RefCell};
 use std::hash::{Hash as _, Hasher};
@@ -31,7 +31,7 @@ impl<'js> Keys<'js> {
         &self.0[number.0 as usize % SLOTS]
     }
 
-    pub(super) fn contains(&self, atom: &Atom<'js>) -> bool {
+    fn contains(&self, atom: &Atom<'js>) -> bool {
         matches!(&*self.slot(atom).borrow(), Some(key) if key.atom == *atom)
     }
 

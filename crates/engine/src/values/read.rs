@@ -4,9 +4,10 @@
 use rquickjs::{Array, Atom, Object, Value};
 
 use super::descriptor::Descriptor;
-use super::seal::add_entry;
+use super::seal::add_field;
 use super::{
-    Attempt, MAX_DEPTH, MAX_SAFE_INTEGER, NeedsFallback, Size, SizedValue, Values, string_bytes,
+    Attempt, MAX_DEPTH, MAX_SAFE_INTEGER, NeedsFallback, Size, SizedValue, Values, raw,
+    string_bytes,
 };
 
 /// The prefix of a publish request. Its state is not frozen, because a publication's mapping may mutate it.
@@ -53,7 +54,10 @@ impl<'a, 'js> Reader<'a, 'js> {
             b'{' | b'[' if depth > MAX_DEPTH => Err(NeedsFallback),
             b'{' => self.object(depth, seals),
             b'[' => self.array(depth, seals),
-            b'"' => self.string(),
+            b'"' => {
+                let (string, length) = self.string()?;
+                Ok((string, Size::flat(string_bytes(length))))
+            }
             _ => Ok((self.literal(seals)?, Size::flat(0))),
         }
     }
@@ -65,9 +69,8 @@ impl<'a, 'js> Reader<'a, 'js> {
             let start = self.at;
             let key = self.key()?;
             if seals {
-                size.bytes += self.values.key_bytes(&key)?.unwrap_or(0);
                 // Fails for a duplicate key.
-                add_entry(&object, key, self.value(depth + 1, true)?, &mut size)?;
+                add_field(&object, key, self.value(depth + 1, true)?, &mut size)?;
                 continue;
             }
             let (item, item_size) = match (depth, &self.text[start..self.at]) {
@@ -79,7 +82,7 @@ impl<'a, 'js> Reader<'a, 'js> {
             self.values
                 .largest_bytes
                 .update(|it| it.max(item_size.bytes));
-            object.prop(key, Descriptor::writable(item))?;
+            object.prop(key.0, Descriptor::writable(item))?;
         }
         self.close(object, size, depth, seals)
     }
@@ -89,10 +92,11 @@ impl<'a, 'js> Reader<'a, 'js> {
         let (array, mut size, mut index) = (Array::new(ctx.clone())?, Size::default(), 0);
         self.at += 1;
         while self.peek()? != b']' {
-            let item = self.value(depth + 1, seals)?;
+            let (item, item_size) = self.value(depth + 1, seals)?;
+            size.add_entry(item_size);
             match seals {
-                true => add_entry(&array, Atom::from_u32(ctx.clone(), index)?, item, &mut size)?,
-                false => array.set(index as usize, item.0)?,
+                true => raw::define_item(&array, index, &item)?,
+                false => array.set(index as usize, item)?,
             }
             index += 1;
         }
@@ -128,31 +132,30 @@ impl<'a, 'js> Reader<'a, 'js> {
         Ok((self.text.get(start..end).ok_or(NeedsFallback)?, has_escapes))
     }
 
-    fn key(&mut self) -> Attempt<Atom<'js>> {
+    /// The next key, and its length.
+    fn key(&mut self) -> Attempt<(Atom<'js>, usize)> {
         let (ctx, start) = (self.values.ctx.clone(), self.at);
         // Take this fast path only for ASCII keys. QuickJS would read other UTF-8 bytes as Latin-1 when it
         // looks up the atom, and confuse "é" with "Ã©".
         if let (text, false) = self.quoted()?
             && text.is_ascii()
         {
-            return Ok(Atom::from_str(ctx, text)?);
+            return Ok((Atom::from_str(ctx, text)?, text.len()));
         }
         self.at = start;
-        Ok(Atom::from_value(ctx, &self.string()?.0)?)
+        let (string, length) = self.string()?;
+        Ok((Atom::from_value(ctx, &string)?, length))
     }
 
-    fn string(&mut self) -> Attempt<SizedValue<'js>> {
+    /// The next string, and its length in UTF-16 units.
+    fn string(&mut self) -> Attempt<(Value<'js>, usize)> {
         let (ctx, start) = (&self.values.ctx, self.at);
-        if let (text, false) = self.quoted()? {
-            let string = rquickjs::String::from_str(ctx.clone(), text)?;
-            return Ok((
-                string.into_value(),
-                Size::flat(string_bytes(text.chars().count())),
-            ));
-        }
-        let string = ctx.json_parse(&self.text[start..self.at])?;
-        let length = self.values.checked_length.call((&string,))?;
-        Ok((string, Size::flat(string_bytes(length))))
+        let string = match self.quoted()? {
+            (text, false) => rquickjs::String::from_str(ctx.clone(), text)?.into_value(),
+            (_, true) => ctx.json_parse(&self.text[start..self.at])?,
+        };
+        let length = self.values.checked_length(&string)?;
+        Ok((string, length))
     }
 
     fn literal(&mut self, seals: bool) -> Attempt<Value<'js>> {

@@ -9,12 +9,15 @@ use rquickjs::{Array, Atom, Error, Filter, Object, Result, Value};
 
 use super::descriptor::Descriptor;
 use super::{
-    ENTRY_BYTES, MAX_DEPTH, MAX_SAFE_INTEGER, OBJECT_BYTES, Size, SizedValue, Values, string_bytes,
+    MAX_DEPTH, MAX_SAFE_INTEGER, OBJECT_BYTES, Size, SizedValue, Values, key_bytes, raw,
+    string_bytes,
 };
 
 /// Objects nested deeper than this are first copied by JavaScript code, which checks the depth limit. Those copies
 /// count against the heap limit, so a cyclic value cannot use unbounded memory.
 const MAX_DIRECT_DEPTH: usize = 6;
+/// So are longer arrays, because one that consists of holes takes no heap.
+const MAX_DIRECT_ITEMS: usize = 1 << 18;
 
 impl<'js> Values<'js> {
     pub(super) fn seal(&self, value: Value<'js>, is_new: bool) -> Result<Value<'js>> {
@@ -27,14 +30,44 @@ impl<'js> Values<'js> {
         self.largest_bytes.get()
     }
 
-    fn seal_value(&self, value: Value<'js>, depth: usize, is_new: bool) -> Result<SizedValue<'js>> {
-        if value.is_int() || value.is_bool() || value.is_null() {
-            return Ok((value, Size::flat(0)));
+    /// The size of a value that `seal` has returned.
+    pub(super) fn weigh(&self, value: Value<'js>) -> Result<f64> {
+        Ok(self.seal_value(value, 1, false)?.1.bytes as f64)
+    }
+
+    /// A string's length. Throws for one that JSON cannot hold.
+    #[inline(always)]
+    pub(super) fn checked_length(&self, text: &Value<'js>) -> Result<usize> {
+        let (length, is_well_formed) = raw::measure(text, &self.is_well_formed)?;
+        if !is_well_formed {
+            self.visit.call::<_, ()>((text, 0))?;
+        }
+        Ok(length)
+    }
+
+    /// The size of a value that is kept as it is. That holds for most entries of a changed array or object.
+    #[inline(always)]
+    fn kept_size(&self, value: &Value<'js>, depth: usize, is_new: bool) -> Result<Option<Size>> {
+        if let Some(mark) = self.mark.number_in(value) {
+            let size = Size::from_mark(mark);
+            let fits = !is_new || depth - 1 + usize::from(size.height) <= MAX_DEPTH;
+            return Ok(fits.then_some(size));
         }
         if value.is_string() {
-            let length: u32 = self.checked_length.call((&value,))?;
-            return Ok((value, Size::flat(string_bytes(length as usize))));
+            return Ok(Some(Size::flat(string_bytes(self.checked_length(value)?))));
         }
+        Ok((value.is_int() || value.is_bool() || value.is_null()).then_some(Size::flat(0)))
+    }
+
+    #[inline(always)]
+    fn seal_value(&self, value: Value<'js>, depth: usize, is_new: bool) -> Result<SizedValue<'js>> {
+        match self.kept_size(&value, depth, is_new)? {
+            Some(size) => Ok((value, size)),
+            None => self.seal_copy(value, depth, is_new),
+        }
+    }
+
+    fn seal_copy(&self, value: Value<'js>, depth: usize, is_new: bool) -> Result<SizedValue<'js>> {
         if let Some(number) = value.as_float().filter(|it| it.abs() <= MAX_SAFE_INTEGER) {
             return Ok((
                 Value::new_number(self.ctx.clone(), number + 0.0),
@@ -45,17 +78,7 @@ impl<'js> Values<'js> {
             return Ok((self.visit.call((value, depth))?, Size::flat(0)));
         }
         let mut source = Object::from_value(value)?;
-        let is_ordinary = self.is_ordinary(&source);
-        // Reuse an object whose private field shows that it is already sealed. Read that field only on plain objects
-        // and arrays, because other objects could inherit it, or leak it to a proxy trap.
-        if is_ordinary
-            && let Some(mark) = source.get::<_, Value<'js>>(self.mark.clone())?.as_number()
-            && let size = Size::from_mark(mark)
-            && (!is_new || depth - 1 + usize::from(size.height) <= MAX_DEPTH)
-        {
-            return Ok((source.into_value(), size));
-        }
-        if depth > MAX_DIRECT_DEPTH || source.is_array() || !is_ordinary {
+        if depth > MAX_DIRECT_DEPTH || !self.can_read_directly(&source)? {
             source = self.shallow_copy.call((source, depth))?;
         }
         match source.is_array() {
@@ -64,18 +87,39 @@ impl<'js> Values<'js> {
         }
     }
 
+    /// Whether reading an object's entries gives the same as spreading it.
+    fn can_read_directly(&self, source: &Object<'js>) -> Result<bool> {
+        if !self.is_ordinary(source) {
+            return Ok(false);
+        }
+        let Some(array) = source.as_array() else {
+            return Ok(true);
+        };
+        let iterator: Value<'js> = source.get(PredefinedAtom::SymbolIterator)?;
+        Ok(iterator == self.array_iterator && array.len() <= MAX_DIRECT_ITEMS)
+    }
+
     fn seal_array(
         &self,
         source: &Array<'js>,
         depth: usize,
         is_new: bool,
     ) -> Result<SizedValue<'js>> {
+        // Read all items first, as `[...array]` does, because a getter in one of them may change the array.
+        let mut items = Vec::with_capacity(source.len());
+        for item in source.iter() {
+            items.push(item?);
+        }
         let (copy, mut size) = (Array::new(self.ctx.clone())?.into_object(), Size::default());
-        for (index, item) in (0..).zip(source.iter()) {
-            let key = Atom::from_u32(self.ctx.clone(), index)?;
-            let sealed = self.seal_value(item?, depth + 1, is_new);
-            let sealed = sealed.map_err(|error| self.locate(error, &key))?;
-            add_entry(&copy, key, sealed, &mut size)?;
+        for (index, item) in (0..).zip(items) {
+            let (item, item_size) = match self.seal_value(item, depth + 1, is_new) {
+                Ok(sealed) => sealed,
+                Err(error) => {
+                    return Err(self.locate(error, &Atom::from_u32(self.ctx.clone(), index)?));
+                }
+            };
+            size.add_entry(item_size);
+            raw::define_item(&copy, index, &item)?;
         }
         self.finish(copy, size, depth)
     }
@@ -96,33 +140,22 @@ impl<'js> Values<'js> {
         let (copy, mut size) = (Object::new(self.ctx.clone())?, Size::default());
         for (key, item) in entries {
             let locate = |error| self.locate(error, &key);
-            let sealed = match self.key_bytes(&key).map_err(locate)? {
-                None => (item, Size::flat(0)),
-                Some(_) if item.is_undefined() => continue,
-                Some(key_bytes) => {
-                    size.bytes = size.bytes.saturating_add(key_bytes);
-                    self.seal_value(item, depth + 1, is_new).map_err(locate)?
-                }
-            };
-            add_entry(&copy, key, sealed, &mut size)?;
+            let name = key.to_value()?;
+            // JSON leaves out a symbol's entry, so that is neither checked nor counted.
+            if !name.is_string() {
+                copy.prop(key, Descriptor::frozen(item))?;
+                continue;
+            }
+            let (length, is_well_formed) = raw::measure(&name, &self.is_well_formed)?;
+            if !is_well_formed {
+                self.check_key.call::<_, ()>((name,)).map_err(locate)?;
+            }
+            if !item.is_undefined() {
+                let sealed = self.seal_value(item, depth + 1, is_new).map_err(locate)?;
+                add_field(&copy, (key, length), sealed, &mut size)?;
+            }
         }
         self.finish(copy, size, depth)
-    }
-
-    /// Validates a key and returns its heap size, or 0 if the key is already cached. Returns `None` for a symbol, whose
-    /// value is not checked.
-    pub(super) fn key_bytes(&self, key: &Atom<'js>) -> Result<Option<usize>> {
-        if self.keys.contains(key) {
-            return Ok(Some(0));
-        }
-        if let Some(key) = self.clear_exception(self.keys.get(key)) {
-            return Ok(Some(ENTRY_BYTES + string_bytes(key.text.len())));
-        }
-        let Some(text) = key.to_value()?.into_string() else {
-            return Ok(None);
-        };
-        self.check_key.call::<_, ()>((text.clone(),))?;
-        Ok(Some(string_bytes(self.checked_length.call((text,))?)))
     }
 
     /// Finishes freezing an object whose properties are already read-only.
@@ -146,7 +179,7 @@ impl<'js> Values<'js> {
         // object, and a module could tell the two implementations apart with `===`.
         if depth > 1 {
             let mark = Value::new_number(self.ctx.clone(), size.to_mark());
-            object.prop(self.mark.clone(), Descriptor::frozen(mark))?;
+            object.prop(self.mark.key.clone(), Descriptor::frozen(mark))?;
         }
         Ok((self.prevent_extensions.call((object,))?, size))
     }
@@ -165,18 +198,13 @@ impl<'js> Values<'js> {
 }
 
 #[inline(always)]
-pub(super) fn add_entry<'js>(
+pub(super) fn add_field<'js>(
     object: &Object<'js>,
-    key: Atom<'js>,
+    (key, key_length): (Atom<'js>, usize),
     (item, size): SizedValue<'js>,
     sum: &mut Size,
 ) -> Result<()> {
-    // The sum can overflow, so saturate. An object is counted once per reference to it, so a state's
-    // estimated size can double with each event.
-    sum.bytes = sum
-        .bytes
-        .saturating_add(size.bytes)
-        .saturating_add(ENTRY_BYTES);
-    sum.height = sum.height.max(size.height);
+    sum.add_entry(size);
+    sum.bytes = sum.bytes.saturating_add(key_bytes(key_length));
     object.prop(key, Descriptor::frozen(item))
 }

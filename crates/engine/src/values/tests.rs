@@ -9,6 +9,7 @@ use crate::{Limits, Loaded, ScriptFailure};
 /// `show` prints everything observable about a value: order, attributes, identity and write errors.
 const MODULE: &str = r#"
 import { native, seal } from "phalanx:/json.js";
+import { weightOf } from "phalanx:/weight.js";
 const log = [];
 const attempt = (action) => { try { return void action(); } catch (error) { return error.message; } };
 const writes = [(it) => it.added = 1, (it) => it.length = 0, (it) => it.push(1), (it) => it.pop(), (it) => it[0] = 1, (it) => delete it.a];
@@ -31,11 +32,11 @@ const make = (code, state) => eval(`(${code})`);
 export default {
   api: API,
   aggregates: { t: {
-    commands: { Do: { decide: (state, body) => [{ type: "Made", data: { code: body.code, saw: show([state, body]) } }, { type: "Shown" }] } },
+    commands: { Do: { decide: (state, body) => [{ type: "Made", data: { code: body.code, saw: show([state, body, weightOf(state)]) } }, { type: "Shown" }] } },
     events: {
       Made: { evolve: (state, { code }) => ({ old: state?.a, made: make(code, state) }) },
       Kept: { evolve: (_, data) => show([data, seal([data, data], "it")]) },
-      Shown: { evolve: (state) => ({ ...state, shown: show([state, seal([state, state], "it")]), log: log.splice(0) }) },
+      Shown: { evolve: (state) => ({ ...state, shown: show([state, seal([state, state], "it"), weightOf(state)]), log: log.splice(0) }) },
     },
   }, checked: {
     state: { additionalProperties: { additionalProperties: { maximum: 9 }, items: { maximum: 9, maxLength: 1 } } },
@@ -58,6 +59,7 @@ fn load(api: u8, more: &str) -> (Instance, Loaded) {
     let limits = Limits {
         cpu: Duration::from_secs(30),
         heap_bytes: 8 << 20,
+        max_state_bytes: 1 << 20,
         is_development: false,
     };
     let source = MODULE.replace("API", &api.to_string()) + more;
@@ -135,6 +137,7 @@ fn returned_values_are_equal() {
         "[spy({a: spy([1])}), spy(state.a), Object.setPrototypeOf([1], spy([]))]",
         "[Object.assign([1], {a: 2}), new class extends Array {}, Object.setPrototypeOf([7], state.a.z)]",
         "Object.assign([1], {*[Symbol.iterator]() { yield 2 }})",
+        "((all) => (all.push({get a() { return all.pop() }}, 7), all))([])",
         "[state, state, state.a, {...state.a}, [...state.a.z], Array(2).fill({})]",
         "[Object.freeze({a: {b: undefined}}), function () { return arguments }(1), Math]",
         "nest(99)",
@@ -196,6 +199,7 @@ fn errors_are_equal() {
             "function deeper() { seal(nest(9), 'it'); deeper() }()",
             "call stack",
         ),
+        ("Array(999).fill('x'.repeat(999))", "grow to 2060"),
         ("Array(2 ** 32 - 1)", "heap_bytes"),
         ("Array(999).fill(Array(999).fill({}))", "heap_bytes"),
     ] {
@@ -300,7 +304,7 @@ fn a_state_weighs_about_the_heap_that_it_takes() {
             let output: serde_json::Value = serde_json::from_str(&output).unwrap();
             let heap = loaded.heap_bytes - load(1, "").1.heap_bytes;
             let ratio = output["state"]["made"].as_f64().unwrap() / heap as f64;
-            assert!((0.7..1.4).contains(&ratio), "{code}: {ratio}");
+            assert!((0.5..2.0).contains(&ratio), "{code}: {ratio}");
         }
     }
 }

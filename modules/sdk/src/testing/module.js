@@ -1,12 +1,14 @@
 // Runs a module in a test, using the same runner and the same validation as a node.
 
 import { randomBytes } from "node:crypto";
+import process from "node:process";
 import { inspect } from "node:util";
 
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
 import { load } from "../../runtime/load.js";
 import { Runner } from "../../runtime/runner.js";
 import { certainMismatch } from "../../runtime/schema.js";
+import { MAX_STATE_BYTES } from "../../runtime/weight.js";
 import { compile } from "./json-schema.js";
 import { sandboxed } from "./sandbox.js";
 
@@ -28,7 +30,8 @@ export class LoadedModule {
     this.#manifest = manifest;
     /** @type {number} */
     this.api = definition.api;
-    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"));
+    const maxStateBytes = Number(process.env.PHALANX__MODULES__MAX_STATE_BYTES) || MAX_STATE_BYTES;
+    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"), { maxStateBytes });
     /** False under `api` 1 and 2, which only a version that an earlier release stored can have. */
     this.isCurrent = this.#runner.isCurrent;
     for (const group of /** @type {Group[]} */ (["aggregates", "publications", "calls", "transactions"])) {

@@ -93,6 +93,15 @@ fn where_clients_reach_the_nodes_is_a_url() {
 }
 
 #[test]
+fn a_state_may_take_an_eighth_of_the_heap() {
+    assert!(broken_by(|settings| settings.modules.max_state_bytes = 16 << 20).is_empty());
+    assert_eq!(
+        broken_by(|settings| settings.modules.max_state_bytes = (16 << 20) + 1),
+        ["modules.max_state_bytes"]
+    );
+}
+
+#[test]
 fn limits_of_admission_nest() {
     assert_eq!(
         broken_by(|settings| settings.actors.max_in_flight_per_shard = 8193),

@@ -34,6 +34,11 @@ pub struct ModuleSettings {
     ///
     /// Default 134217728, range 8388608 to 2147483648.
     pub heap_bytes: usize,
+    /// The size beyond which no command may enlarge the state of a module's aggregate, in bytes of estimated memory. It
+    /// may be at most an eighth of `heap_bytes`, and 0 means that much.
+    ///
+    /// Default 0, range 0 to 268435456.
+    pub max_state_bytes: usize,
     /// Maximum size of a module's source code, in bytes. The size is also limited to half of
     /// `transport.max_message_bytes`.
     ///
@@ -58,6 +63,21 @@ impl ModuleSettings {
             engines => engines,
         }
     }
+
+    /// The limit on a state: `max_state_bytes`, or if that is 0, the most that the heap allows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_limit(&self) -> usize {
+        match self.max_state_bytes {
+            0 => self.largest_state_limit(),
+            bytes => bytes,
+        }
+    }
+
+    /// Leaves room for the copies that `evolve` makes, and for the state's JSON in a replay.
+    pub(crate) fn largest_state_limit(&self) -> usize {
+        self.heap_bytes / 8
+    }
 }
 
 impl Default for ModuleSettings {
@@ -68,6 +88,7 @@ impl Default for ModuleSettings {
             engines: 0,
             cpu_limit_ms: 250,
             heap_bytes: 128 << 20,
+            max_state_bytes: 0,
             max_source_bytes: 4 << 20,
             verify_sample: 1_000_000,
         }
