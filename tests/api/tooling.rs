@@ -4,6 +4,7 @@ mod dependencies;
 mod dist;
 pub(crate) mod npm;
 mod rocksdb;
+mod shapes;
 mod skips;
 mod tiers;
 
