@@ -24,7 +24,7 @@ use phalanx_journal::{
 };
 use phalanx_projection::{Freshness, ProjectionDeps, ProjectionOptions, Projections, StoreAddress};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

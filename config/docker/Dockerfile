@@ -1,6 +1,6 @@
 # From the root of the repository: docker build --file config/docker/Dockerfile --tag phalanx .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libclang-dev
 WORKDIR /source
 COPY . .

@@ -5,7 +5,7 @@
 # --build-context replaces this empty stage.
 FROM scratch AS phalanx
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libclang-dev
 WORKDIR /source
 COPY . .

@@ -221,7 +221,7 @@ impl Arguments {
             && let Ok(ParkedAgain { reason }) = serde_json::from_slice(&body)
         {
             if self.json {
-                output::result(&[&body[..], b"\n"].concat());
+                _ = output::result(&[&body[..], b"\n"].concat());
             }
             let reason = output::printable(&reason);
             return output::failed(&format_args!("an effect is parked again: {reason}"));

@@ -55,7 +55,7 @@ pub(crate) fn finish(written: io::Result<()>) -> ExitCode {
     }
 }
 
-fn message(text: &dyn Display) {
+pub(crate) fn message(text: &dyn Display) {
     // If standard error is closed too, only the exit code reports the failure.
     writeln!(io::stderr().lock(), "phalanx: {text}").ok();
 }

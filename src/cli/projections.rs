@@ -214,7 +214,7 @@ impl Node {
                 )
             }
             Err(Failed::Incomplete(answer)) if self.json => {
-                output::result(answer.as_bytes());
+                _ = output::result(answer.as_bytes());
                 ExitCode::FAILURE
             }
             Err(Failed::Incomplete(why)) => output::failed(&why),

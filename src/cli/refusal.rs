@@ -31,7 +31,7 @@ pub(crate) fn show(error: &RequestError, subject: Subject<'_>, as_json: bool) ->
     // A response without problem details came from a proxy or another server.
     match problem(error) {
         Some(problem) if as_json => {
-            output::result(format!("{problem:#}\n").as_bytes());
+            _ = output::result(format!("{problem:#}\n").as_bytes());
             ExitCode::FAILURE
         }
         Some(problem) => match render_problem(&problem, subject) {

@@ -3,12 +3,6 @@
 //! Most tests start their own node process (see `cases`). Tests of the Rust API are in `tests/library`.
 //! Table-driven tests report every failed case, not only the first.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 mod auth;
 mod backup;
 mod cli;

@@ -3,8 +3,6 @@
 //! These tests run beside each other, so their time limits allow for a busy machine. A test that needs
 //! the machine to itself belongs in `tests/faults`.
 
-#![expect(clippy::panic, reason = "a test fails by panicking")]
-
 mod backup;
 mod claims;
 mod clocks;

@@ -12,7 +12,7 @@ use harness::standby::traffic::Traffic;
 use harness::standby::{Site, follow, promote, unseal_request};
 use harness::store::{Fault, TestStore};
 use harness::{client, views, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 const ACCOUNTS: usize = 12;

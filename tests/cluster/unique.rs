@@ -17,7 +17,7 @@ use harness::http::Client;
 use harness::unique::history::{self, Verdict};
 use harness::unique::{USERS, deployment, edited};
 use harness::{load, measured, number_from_env, seeded, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use self::contender::{Contender, SharedHistory};
 

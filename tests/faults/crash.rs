@@ -18,7 +18,7 @@ use harness::audit::{Checked, audit};
 use harness::node::{Node, NodeSetup, was_killed};
 use harness::workload::{Workload, open_accounts};
 use harness::{build, measured, number_from_env, repository, seeded, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 /// The named steps of the write path: the process kills itself there.

@@ -17,7 +17,7 @@ use harness::scratch_disk::{LoopDisk, MemoryDisk};
 use harness::workload::{Workload, open_accounts};
 use harness::{is_root, measured, seeded, skipped, temp_dir, wait};
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
 
 const MIB: u64 = 1024 * 1024;

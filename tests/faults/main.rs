@@ -3,8 +3,6 @@
 //! These tests measure time or memory, or saturate the machine, so they run one at a time: each begins by
 //! calling [`exclusive`].
 
-#![expect(clippy::panic, reason = "a test fails by panicking")]
-
 mod bit_flips;
 mod crash;
 mod disk_full;

@@ -15,7 +15,7 @@ use harness::node::NodeSetup;
 use harness::scratch_disk::LoopDisk;
 use harness::workload::{Workload, open_accounts};
 use harness::{is_root, measured, number_from_env, seeded, skipped, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 const TEST: &str = "power cuts";
 const DISK_BYTES: u64 = 256 * 1024 * 1024;

@@ -11,7 +11,7 @@ use harness::fault::run;
 use harness::node::NodeSetup;
 use harness::workload::{Workload, open_accounts};
 use harness::{build, measured, number_from_env, seeded, skipped, temp_dir};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 const TEST: &str = "sync errors";
 const WRITERS: i64 = 4;

@@ -5,12 +5,6 @@
 //! The nodes in this process share one metrics recorder, so assert only on series with a label unique to your test.
 //! Logging, failpoints and the JWT crypto provider are global too: change them only in a child process.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 mod cli;
 mod client;
 mod cluster;

@@ -24,7 +24,7 @@ impl Recorder for FilterRecorder {
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
         match key.name() {
-            "phalanx_key_lookups_saved_total" => Counter::from_arc(Arc::clone(&RULED_OUT)),
+            "phalanx_key_lookups_saved_total" => Counter::from_arc(RULED_OUT.clone()),
             _ => Counter::noop(),
         }
     }

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use rand::TryRngCore as _;
-use rand::rngs::OsRng;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 
 /// Reads random bytes from the OS. A call may be repeated, so its values are recorded.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ impl Random {
         }
         let mut bytes = vec![0_u8; usize::from(count)];
         // A failure here is not the module's fault, so crash the engine instead of throwing.
-        OsRng
+        SysRng
             .try_fill_bytes(&mut bytes)
             .expect("the OS random number generator failed");
         let digits = bytes.into_iter().flat_map(|byte| [byte >> 4, byte & 0xf]);

@@ -81,7 +81,7 @@ pub fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, HttpClientErro
         Some(file) => Arc::new(CaFile::open(file)?),
         None => trust::of_system(),
     };
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = phalanx_base::util::verifier::crypto_provider();
     Ok(ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()

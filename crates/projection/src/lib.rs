@@ -246,7 +246,6 @@ impl Projections {
     /// The future is boxed so that its code is compiled in this crate, which is optimised for speed, and not in the
     /// caller's.
     #[inline(never)]
-    #[must_use]
     pub fn start_on(
         node: NodeOptions,
         registry: &ProjectionRegistry,

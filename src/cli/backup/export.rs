@@ -151,7 +151,7 @@ impl Missing {
         }
         let losses =
             Vec::from_iter(self.losses.iter().map(|it| output::printable(it))).join("\n  ");
-        output::failed(&format_args!("the export is NOT COMPLETE:\n  {losses}"));
+        output::message(&format_args!("the export is NOT COMPLETE:\n  {losses}"));
         ExitCode::from(offline::EXIT_INCOMPLETE)
     }
 }

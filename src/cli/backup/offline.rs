@@ -126,7 +126,7 @@ pub(super) fn report_left_out(left_out: &[LeftOut]) -> ExitCode {
         text += "\n  ";
         text += &output::printable(&part.to_string());
     }
-    output::failed(&text);
+    output::message(&text);
     ExitCode::from(EXIT_INCOMPLETE)
 }
 

@@ -73,7 +73,7 @@ impl Claims {
         if let Some(code) = failure {
             if !dry_run && !total.released.is_empty() {
                 let summary = total.summary(dry_run);
-                output::failed(&format_args!(
+                output::message(&format_args!(
                     "{summary} before the error; run the command again to release the rest"
                 ));
             }

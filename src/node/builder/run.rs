@@ -40,7 +40,6 @@ impl NodeBuilder {
     /// Startup waits until a network interface has each listen address. If `/etc/fstab` lists a volume for the data
     /// directory, it also waits until that is mounted. SIGHUP does not stop the node. systemd's `Type=notify` is
     /// supported.
-    #[must_use]
     pub(crate) fn run(self, settings: Settings) -> ExitCode {
         restart::allow();
         let outcome = tokio::runtime::Builder::new_multi_thread()

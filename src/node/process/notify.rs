@@ -92,7 +92,7 @@ impl Notifier {
     /// Reports readiness, and updates the status until cancelled.
     pub(crate) async fn follow(&self, node: &Node, newcomer: Option<Newcomer>) -> Infallible {
         if self.0.is_none() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         let mut rounds = AlignedInterval::every(GRANULARITY);
         let mut rounds_left = PEER_ANSWER_ROUNDS;

@@ -3,7 +3,7 @@
 use harness::backup::Ran;
 use harness::node::{NodeSetup, binary};
 use harness::{number_from_env, seeded};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value, json};
 
 use super::engines::kill_engines;

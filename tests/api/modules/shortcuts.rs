@@ -4,7 +4,7 @@ use harness::http::Request;
 use harness::number_from_env;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::bills::send_all;

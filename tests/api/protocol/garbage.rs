@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::client;
 use harness::http::{Connection, Request};
 use harness::seeded;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::cases::Fixture;

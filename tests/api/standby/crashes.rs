@@ -11,7 +11,7 @@ use harness::standby::{
     unseal_request,
 };
 use harness::{build, client, views, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::{balance, fund};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use harness::http::Request;
 use harness::sse::{Message, Stream};
 use harness::{client, seeded, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value, json};
 
 use crate::cases::{Fixture, case, run};

@@ -8,7 +8,7 @@ use harness::client;
 use harness::http::{Connection, Request};
 use harness::sse::{Message, Stream};
 use harness::{measured, seeded, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use serde_json::{Value, json};
 

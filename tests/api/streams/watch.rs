@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use harness::http::Request;
 use harness::sse::Stream;
 use harness::{client, measured, seeded};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value, json};
 
 use crate::cases::{Fixture, assert_problem, case, run};

@@ -8,7 +8,7 @@ use harness::cluster::Cluster;
 use harness::http::Client;
 use harness::node::NodeSetup;
 use harness::{measured, number_from_env, seeded, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rustix::process::Signal;
 use serde_json::json;
 

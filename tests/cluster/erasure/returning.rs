@@ -1,7 +1,5 @@
 //! A member that was down during an erasure and its purge shows the erased data on no route when it returns.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};

@@ -8,7 +8,7 @@ use harness::http::{Client, Request};
 use harness::load::{Load, assert_unharmed, audit, summary};
 use harness::node::NodeSetup;
 use harness::{client, measured, ports, seeded, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::json;
 
 use crate::members::{

@@ -16,7 +16,7 @@ use harness::http::{Client, Request};
 use harness::node::Node;
 use harness::workload::Workload;
 use harness::{measured, number_from_env, ports, seeded, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rustix::process::Signal;

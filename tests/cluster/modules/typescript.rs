@@ -1,8 +1,6 @@
 //! From npm's tarballs to a restored backup, as a user without Rust: a TypeScript saga with a view is tested,
 //! deployed to three nodes, and changed with an upcaster under load while nodes are killed.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod teams;
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use harness::http::Client;
 use harness::node::NodeSetup;
 use harness::workload::Workload;
 use harness::{measured, number_from_env, seeded, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 const WRITERS: i64 = 8;
 const ACCOUNTS: usize = 16;

@@ -248,6 +248,7 @@ fn shown(address: SocketAddr, bearer: &Files, name: &'static str) -> Certificate
     roots.add(certificate(&bearer.ca)).expect("a CA");
     let key = PrivateKeyDer::from_pem_slice(&pem(&bearer.private_key)).expect("a key");
     let chain = vec![certificate(&bearer.certificate)];
+    #[expect(deprecated, reason = "the node uses ring too")]
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions")

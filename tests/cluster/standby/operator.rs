@@ -14,7 +14,7 @@ mod world;
 use harness::{number_from_env, report};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::world::{Action, World};
 

@@ -11,7 +11,7 @@ use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::views::{check_accounts, histories};
 use harness::{measured, number_from_env, seeded, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value, json};
 
 const PARTITIONS: [&str; 3] = ["north", "south", "west"];

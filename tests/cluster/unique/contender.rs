@@ -11,7 +11,7 @@ use harness::unique::{set, set_together};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 const HANDLES: [&str; 6] = ["ada", "alan", "barbara", "edsger", "grace", "leslie"];
@@ -171,7 +171,7 @@ impl Contender {
 
     fn random_handles(&mut self) -> Vec<String> {
         let count: usize = self.random.random_range(0..=2);
-        let chosen = HANDLES.choose_multiple(&mut self.random, count);
+        let chosen = HANDLES.sample(&mut self.random, count);
         chosen.copied().map(String::from).collect()
     }
 

@@ -8,7 +8,7 @@ use harness::postgres::Postgres;
 use harness::views::{check_accounts, histories};
 use harness::workload::{Workload, open_accounts};
 use harness::{build, measured, number_from_env, seeded, skipped, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// The named steps of the writer of read models.
 const FAILPOINTS: [&str; 2] = ["projection::before_commit", "projection::after_commit"];

@@ -19,7 +19,7 @@ use harness::views::{check_accounts, histories};
 use harness::workload::{Workload, open_accounts};
 use harness::{build, measured, number_from_env, seeded, temp_dir, wait};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// The steps of the leader, of a replica, of the views and of the backup.
 pub(super) const FAILPOINTS: [&[&str]; 4] = [

@@ -139,7 +139,7 @@ impl Testbed {
 
     /// A random duration, to vary the timing of faults.
     pub(crate) fn random_ms(&mut self, range: std::ops::Range<u64>) -> Duration {
-        Duration::from_millis(rand::Rng::random_range(&mut self.rng, range))
+        Duration::from_millis(rand::RngExt::random_range(&mut self.rng, range))
     }
 
     /// The shards as a node sees them; `None` when it does not answer.

@@ -14,7 +14,7 @@ use harness::fault::cut_power;
 use harness::scratch_disk::LoopDisk;
 use harness::workload::Workload;
 use harness::{measured, number_from_env, seeded, skipped, temp_dir, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tempfile::TempDir;
 
 const TEST: &str = "power cuts of a whole cluster";

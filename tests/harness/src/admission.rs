@@ -44,6 +44,6 @@ fn try_reserve(nodes: usize) -> Option<usize> {
     let limit = number_from_env("PHALANX_MAX_NODES", NODES_PER_CORE * cores as u64) as usize;
     let add = |total: usize| (total == 0 || total + nodes <= limit).then_some(total + nodes);
     RESERVED
-        .fetch_update(Ordering::SeqCst, Ordering::SeqCst, add)
+        .try_update(Ordering::SeqCst, Ordering::SeqCst, add)
         .ok()
 }

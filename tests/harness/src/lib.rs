@@ -5,11 +5,6 @@
 //! Invariant: no process, mount or loop device outlives the value that stands for it.
 
 #![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![expect(
     missing_docs,
     missing_debug_implementations,
     reason = "only tests use this crate"

@@ -30,7 +30,7 @@ impl SpareActors {
         let mut actors = self.actors.lock();
         let take_room = || {
             let less = |room: usize| room.checked_sub(1);
-            (self.room).fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+            (self.room).try_update(Ordering::Relaxed, Ordering::Relaxed, less)
         };
         // Check while holding the lock. When leadership ends, the sequencer is closed before `stop_all` runs. So
         // either we see it closed, or `stop_all` sees this actor.

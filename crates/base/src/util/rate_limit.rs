@@ -30,7 +30,7 @@ impl Bucket {
         let mut wait = 0;
         let taken = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| {
                 let next = full_at.max(now_ns).saturating_add(token);
                 wait = next.saturating_sub(now_ns.saturating_add(SECOND_NS - reserved));
                 (wait == 0).then_some(next)
@@ -44,7 +44,7 @@ impl Bucket {
         let later = |full_at: u64| Some(full_at.max(now_ns).saturating_add(taken));
         let _always_ok = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, later);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, later);
     }
 
     /// Puts back a token that was taken at this rate.
@@ -52,7 +52,7 @@ impl Bucket {
         let earlier = |full_at: u64| Some(full_at.saturating_sub(token_ns(rate)));
         let _always_ok = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
     }
 }
 

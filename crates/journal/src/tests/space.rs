@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_actors::replay::ports::{Clock, SystemClock};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rocksdb::{DB, DBCompactionStyle, Options};
 use rustix::fs::{Advice, fadvise};
 

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::util::verifier::Verifier;
+use phalanx_base::util::verifier::crypto_provider;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -47,7 +48,7 @@ pub(crate) struct Credentials {
 impl Credentials {
     /// Parses the files' contents.
     pub(super) fn new(files: &TlsFiles, contents: &Contents) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = crypto_provider();
         let roots = Arc::new(files.roots(&contents.ca)?);
         let chain = files.chain(&contents.certificate)?;
         let key = files.key(&contents.private_key)?;

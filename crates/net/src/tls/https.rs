@@ -6,8 +6,8 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::RwLock;
 use phalanx_base::settings::{HttpSettings, HttpTlsSettings};
 use phalanx_base::util::file_watch::FileWatch;
+use phalanx_base::util::verifier::crypto_provider;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::{Error, ServerConfig};
@@ -100,7 +100,7 @@ fn load(files: &HttpTlsSettings, allow_http2: bool) -> Result<Loaded, TlsError> 
     let key = PrivateKeyDer::from_pem_slice(&read(KEY, key_file)?)
         .map_err(|error| malformed(KEY, key_file, &error))?;
     let not_after = chain.first().and_then(not_after);
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
         .map_err(|error| match error {

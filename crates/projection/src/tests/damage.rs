@@ -5,7 +5,7 @@ use std::path::Path;
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_domain::views::AccountTotals;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::super::*;

@@ -4,7 +4,7 @@ use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_domain::views::{AccountTotals, MaintenanceJobs};
 use phalanx_domain::{WorkshopDay, WorkshopDayEvent};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::kit::{Accounts, World, all, on_both_stores, rows};
 

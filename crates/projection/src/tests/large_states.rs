@@ -14,7 +14,7 @@ use phalanx_actors::replay::ports::{self, SystemClock};
 use phalanx_actors::{Aggregate, Context};
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{Identity, Journal, JournalOptions, MemoryDisk, Storage};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::kit::World;
 

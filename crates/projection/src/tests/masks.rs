@@ -7,7 +7,7 @@ use phalanx_actors::projection::{
     Change, ColumnType, Columns, Dialect, Key, Stored, Table, Value, create_table,
 };
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::store::Store;
 use super::kit::World;

@@ -15,7 +15,7 @@ use phalanx_domain::views::{Accounts, MaintenanceJobs};
 use phalanx_domain::{WorkshopDay, WorkshopDayEvent};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value as Json;
 
 use super::super::*;

@@ -7,7 +7,7 @@ use phalanx_base::timeline::{ClusterRole, Mode};
 use phalanx_domain::views::{AccountTotals, Orders};
 use phalanx_domain::{Order, OrderEvent};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::*;
 use super::kit::{Accounts, World, all, at_once, on_both_stores, rows};

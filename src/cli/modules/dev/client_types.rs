@@ -69,7 +69,7 @@ impl ClientTypes {
         std::thread::spawn(move || {
             for () in deployments {
                 if let Err(error) = self.update(&url) {
-                    output::failed(&error);
+                    output::message(&error);
                 }
             }
         });

@@ -109,7 +109,7 @@ impl Reloader {
                 self.active = Some(title);
             }
             Err(error) => {
-                output::failed(&format_args!("failed to read the node's answer: {error}"));
+                output::message(&format_args!("failed to read the node's answer: {error}"));
             }
         }
         true
@@ -122,7 +122,7 @@ impl Reloader {
             text += "\nTo delete the stored data and start afresh, run `phalanx dev` again with --reset.";
         }
         if failure.may_have_applied || refusal::is_retryable(&failure.last) {
-            output::failed(&format_args!("{text}\nTrying again."));
+            output::message(&format_args!("{text}\nTrying again."));
             self.last = Built::Nothing;
         } else {
             self.refuse(&text);
@@ -134,6 +134,6 @@ impl Reloader {
             Some(title) => format!("{title} stays active"),
             None => "Nothing was deployed".to_owned(),
         };
-        output::failed(&format_args!("{text}\n{kept}; waiting for the next save."));
+        output::message(&format_args!("{text}\n{kept}; waiting for the next save."));
     }
 }

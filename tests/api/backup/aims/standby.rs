@@ -10,7 +10,7 @@ use harness::node::{NodeSetup, binary};
 use harness::standby::traffic::Traffic;
 use harness::standby::{Site, is_ready};
 use harness::{client, measured, number_from_env, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::Value;
 

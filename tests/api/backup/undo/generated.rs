@@ -7,7 +7,7 @@ use harness::backup::{point, state};
 use harness::client::expect_success;
 use harness::http::{Client, Request};
 use harness::{number_from_env, seeded};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! The shapes of records, their bytes, and the model of what an inbox does with each.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};

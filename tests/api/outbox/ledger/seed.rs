@@ -6,7 +6,7 @@ use harness::http::{Client, Request};
 use harness::{client, inbox, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::Upheaval;

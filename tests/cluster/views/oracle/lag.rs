@@ -121,7 +121,7 @@ impl Reads<'_> {
 
     fn check_counts(&self, prefix: &str, count: usize, is_held: bool) {
         let filtered = |rest: &str| self.get(&format!("?id[prefix]={prefix}&{rest}"));
-        let total = json!(Some(count).filter(|_| !is_held));
+        let total = json!((!is_held).then_some(count));
         self.expect(&filtered("page[count]=true&limit=1"), |it| {
             it.json().get("total") == Some(&total)
         });

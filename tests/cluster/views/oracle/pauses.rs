@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use harness::cluster::SOON;
 use harness::http::Request;
 use harness::{views, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::Value;
 
 use super::fold::{VIEWS, parse_position};

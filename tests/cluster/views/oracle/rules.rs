@@ -1,6 +1,6 @@
 //! The oracle's edits of its two modules. None raises a version number.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::views::bills::module_path;

@@ -18,7 +18,7 @@ use harness::http::{Client, Request};
 use harness::standby::traffic::Traffic;
 use harness::standby::{self, Postmortem, crashed_node, restart_with, status_when};
 use harness::{build, client, measured, number_from_env, report, temp_dir, views, wait};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::operations::Run;
 use super::{check, fold, wait_for_background_checks};

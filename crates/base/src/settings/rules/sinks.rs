@@ -30,7 +30,7 @@ impl<'a> Section<'a> {
         found: &'a mut Vec<Violation>,
     ) -> Self {
         let keys = Value::serialize(values).ok().and_then(Value::into_dict);
-        let keys = keys.unwrap_or_default().into_keys().collect();
+        let keys = keys.unwrap_or_default().keys().cloned().collect();
         let mut section = Self {
             noun,
             name,

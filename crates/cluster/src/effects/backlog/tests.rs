@@ -2,7 +2,7 @@ use phalanx_actors::format::effects::{Delivery, JsonCommand, Timer};
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::StreamName;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Change windows over random transactions: subscribers that resume anywhere see each change once.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use phalanx_actors::projection::{Columns, Stored};
 

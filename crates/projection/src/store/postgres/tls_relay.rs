@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_base::util::verifier::Verifier;
+use phalanx_base::util::verifier::{Verifier, crypto_provider};
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -21,7 +21,6 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
@@ -175,7 +174,7 @@ impl Upstream {
 
     /// Reads the files for each connection, so that they can be replaced while the node runs.
     async fn config(&self) -> io::Result<ClientConfig> {
-        let provider = Arc::new(default_provider());
+        let provider = crypto_provider();
         let roots = self.roots.certificates("sslrootcert").await?;
         let verifier = Verifier::postgres(roots, self.checks_name);
         let builder = ClientConfig::builder_with_provider(provider)

@@ -10,7 +10,7 @@ use phalanx_actors::projection::{
 use phalanx_domain::{Account, AccountEvent};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::query::selection::Selection;
 use crate::store::database::{Connection, Reader};
@@ -182,7 +182,7 @@ async fn pages_and_totals_are_those_of_the_index_that_sqlite_would_choose() {
         let (sort, limit) = (sorts.choose(&mut rng).unwrap(), rng.random_range(1..80));
         let mut query = format!("sort={sort}&limit={limit}&page[count]=true");
         let count = rng.random_range(1..4);
-        for of_column in filters.choose_multiple(&mut rng, count) {
+        for of_column in filters.sample(&mut rng, count) {
             query = format!("{query}&{}", of_column.choose(&mut rng).unwrap());
         }
         let owner = *[None, None, Some("u5"), Some("u2*")]

@@ -8,7 +8,7 @@ use harness::client;
 use harness::cluster::Cluster;
 use harness::http::{Client, Request};
 use harness::standby::traffic::{Success, Traffic};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 

@@ -1,12 +1,13 @@
 //! Two transports with valid and invalid certificates.
 
 use harness::authority::{Authority, CertificateSpec};
+use phalanx_base::util::verifier::crypto_provider;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::*;
 use crate::tls::tests::secured;
@@ -180,7 +181,7 @@ async fn nothing_passes_without_a_certificate() {
     let mut roots = RootCertStore::empty();
     let root = CertificateDer::from_pem_slice(ca.pem().as_bytes()).unwrap();
     roots.add(root).unwrap();
-    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)

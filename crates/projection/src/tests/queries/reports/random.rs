@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jiff::civil::Weekday;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value as Json, json};
@@ -138,7 +138,7 @@ fn random_measures(rng: &mut StdRng, count: usize) -> Vec<String> {
     let all = "count sum:cents avg:cents min:cents sum:score avg:score max:score min:owner max:at min:paid max:paid \
         distinct:group distinct:cents distinct:score distinct:paid distinct:due";
     let all: Vec<&str> = all.split(' ').collect();
-    let chosen: Vec<&str> = all.choose_multiple(rng, count).copied().collect();
+    let chosen: Vec<&str> = all.sample(rng, count).copied().collect();
     chosen
         .into_iter()
         .map(|item| match item.split_once(':') {
@@ -343,10 +343,7 @@ async fn groupings_equal_a_plain_computation(world: World) {
         let (dimensions, selections): (usize, usize) =
             (rng.random_range(0..=3), rng.random_range(1..=4));
         let by = [at, due, plain, "paid", "tags"].map(|it| maybe_linked(rng, it));
-        let by: Vec<&str> = by
-            .choose_multiple(rng, dimensions)
-            .map(String::as_str)
-            .collect();
+        let by: Vec<&str> = by.sample(rng, dimensions).map(String::as_str).collect();
         // The last measure is not selected, but a condition may use it.
         let measures = random_measures(rng, selections + 1);
         let measures: Vec<&str> = measures.iter().map(String::as_str).collect();
