@@ -153,10 +153,19 @@ impl Views {
         is_page: bool,
     ) -> Result<Cow<'a, Selection>, ViewError> {
         let table = view_table(build)?;
-        let candidates = match self.is_shared() {
-            true => Vec::new(),
-            false => selection.candidates(table, build.id, is_page),
-        };
+        if self.is_shared() {
+            return Ok(Cow::Borrowed(selection));
+        }
+        if let Some(terms) = self
+            .by_rarest_term(&mut connection, build, selection)
+            .await?
+        {
+            return Ok(Cow::Owned(Selection {
+                terms,
+                ..selection.clone()
+            }));
+        }
+        let candidates = selection.candidates(table, build.id, is_page);
         if candidates.len() < 2 || selection.conditions(table, build.id).1.len() > MAX_PARAMETERS {
             return Ok(Cow::Borrowed(selection));
         }
@@ -189,6 +198,32 @@ impl Views {
             }
         }
         Ok(Cow::Borrowed(selection))
+    }
+
+    /// SQLite lists the rows of each term whole, so a query with several starts with the rarest.
+    async fn by_rarest_term(
+        &self,
+        connection: &mut Connection<'_>,
+        build: &Build,
+        selection: &Selection,
+    ) -> Result<Option<Terms>, ViewError> {
+        let starts = selection.terms.starts(build.id);
+        let rounds = successors(Some(FIRST_TRIAL_ROWS), |rows| rows.checked_mul(GROWTH));
+        for mut fewest in rounds.take_while(|rows| *rows <= MAX_TRIAL_ROWS) {
+            let mut best = None;
+            for (terms, count, term) in &starts {
+                let [rows] = self
+                    .counts(connection, (count.clone(), vec![term]), fewest)
+                    .await?;
+                if rows < fewest {
+                    (fewest, best) = (rows, Some(terms));
+                }
+            }
+            if best.is_some() {
+                return Ok(best.cloned());
+            }
+        }
+        Ok(None)
     }
 
     /// Runs a statement whose last parameter is `limit`, and which gives one row of counts.

@@ -20,7 +20,7 @@ use crate::store::terms::search_terms;
 
 /// The maximum list items and words per query. Each costs an index range scan.
 const MAX_TERMS: usize = 256;
-/// Up to this many terms get a subquery each, so that the planner can start with the rarest term. More subqueries would
+/// Up to this many terms get a subquery each, so that a query can start with the rarest term. More subqueries would
 /// be slow to plan, so beyond this the terms of a column share one.
 const MAX_SUBQUERIES: usize = 32;
 
@@ -34,6 +34,8 @@ pub(super) struct Terms {
     /// For each list column, the items that it must not contain.
     lacking: BTreeMap<String, BTreeSet<Value>>,
     pub(super) words: Vec<Word>,
+    /// If set, only this required term's rows are listed, and the other terms are looked up in each of those.
+    rarest: Option<(String, Value)>,
 }
 
 /// This output is hashed into cursors, so for a given query it must not change between releases.
@@ -117,6 +119,32 @@ impl Terms {
         !self.is_unmatchable && self.required.is_empty() && self.words.is_empty()
     }
 
+    /// The ways to start with one of several required terms, each with the SQL that counts that term's rows. The caller
+    /// binds the limit last.
+    pub(super) fn starts(&self, build: BuildId) -> Vec<(Self, String, &Value)> {
+        if !(2..=MAX_SUBQUERIES).contains(&self.required.len()) {
+            return Vec::new();
+        }
+        let starts = self.required.iter().map(|pair| {
+            let (side, term) = (
+                quoted(&stored_as(build, &terms_table(&pair.0))),
+                quoted(TERM_COLUMN),
+            );
+            let count =
+                format!("SELECT count(*) FROM (SELECT 1 FROM {side} WHERE {term} = ? LIMIT ? + 0)");
+            let rarest = Some(pair.clone());
+            (
+                Self {
+                    rarest,
+                    ..self.clone()
+                },
+                count,
+                &pair.1,
+            )
+        });
+        starts.collect()
+    }
+
     /// Renders the filters as SQL conditions, and appends their parameters to `bound`.
     pub(super) fn sql<'a>(
         &'a self,
@@ -143,8 +171,8 @@ impl Terms {
                 "{key} IN (SELECT {row} FROM {side} WHERE {spellings})"
             ));
         }
+        let view = quoted(&stored_as(build, &table.name));
         for (column, items) in &self.lacking {
-            let view = quoted(&stored_as(build, &table.name));
             let (side, places) = (side_of(column), placeholders(items.len()));
             conditions.push(format!("NOT EXISTS (SELECT 1 FROM {side} WHERE {row} = {view}.{key} AND {term} IN ({places}))"));
             bound.extend(items);
@@ -154,7 +182,12 @@ impl Terms {
             let lookup = format!("{key} IN (SELECT {row} FROM {side} WHERE {term}");
             let count = values.len();
             if self.required.len() <= MAX_SUBQUERIES {
-                conditions.extend(std::iter::repeat_n(format!("{lookup} = ?)"), count));
+                conditions.extend(values.iter().map(|value| match &self.rarest {
+                    Some(rarest) if (&*rarest.0, &rarest.1) != (column, *value) => {
+                        format!("EXISTS (SELECT 1 FROM {side} WHERE {row} = {view}.{key} AND {term} = ?)")
+                    }
+                    _ => format!("{lookup} = ?)"),
+                }));
             } else {
                 // A term is stored at most once per row, so counting the matches shows whether a row has all terms.
                 let places = placeholders(count);

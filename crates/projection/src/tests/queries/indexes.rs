@@ -33,7 +33,7 @@ impl Projection for Tickets {
         let table = Table::new("tickets", "id").integer("id").text("owner");
         let table = table.text("status").integer("team").integer("at");
         let table = table.integer("closed").nullable().index(["closed"]);
-        let table = table.index(["owner"]).index(["at"]);
+        let table = table.list("tags").index(["owner"]).index(["at"]);
         vec![table.index(["team", "at"]).index(["status"])]
     }
 
@@ -50,7 +50,9 @@ impl Projection for Tickets {
                 };
                 let at = id * 7919 % 10_007;
                 let row = Row::default().with("id", id).with("status", status);
-                let row = row.with("owner", format!("u{}", id % 997)).with("at", at);
+                let owner = format!("u{}", id % 997);
+                let row = row.with("tags", Value::list([status, &owner]));
+                let row = row.with("owner", owner).with("at", at);
                 let closed = (status == "closed").then_some(at / 3);
                 rows.put("tickets", row.with("team", id % 7).with("closed", closed))?;
             }
@@ -136,6 +138,7 @@ async fn a_page_takes_fewer_instructions_than_the_view_has_rows() {
         ("status[in]=rare,lost&sort=-at", None),
         ("status=closed&sort=-closed", None),
         ("status=open&team=3&sort=at", None),
+        ("tags[has]=open&tags[has]=u5", None),
     ] {
         let mut selection = parse(query, owner);
         selection.limit = 20;
@@ -166,6 +169,11 @@ async fn pages_and_totals_are_those_of_the_index_that_sqlite_would_choose() {
         &["team=3", "team[in]=1,2", "team[gt]=4", "team[is]=null"],
         &["at[lt]=40", "at[gte]=40", "at=17", "at[is]=notnull"],
         &["closed[is]=null", "closed[is]=notnull", "closed[lte]=900"],
+        &[
+            "tags[has]=open&tags[has]=u5",
+            "tags[has]=closed&tags[has]=u77",
+            "tags[has]=closed&tags[has]=open",
+        ],
         &["id[gte]=39000", "id[lt]=30000", "id[in]=7,8,9"],
     ];
     let sorts = [
