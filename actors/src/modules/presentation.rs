@@ -6,7 +6,8 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::manifest::Variant;
 use super::module::Module;
-use super::request::{Request, ScriptError};
+use super::readers::kept;
+use super::request::{Request, ScriptError, read_reply};
 use super::rules::Scripted;
 use super::state::State;
 use crate::api::presentation::{Identity, Viewer};
@@ -27,14 +28,19 @@ impl Scripted {
         state: &State,
         viewer: &Viewer<'_>,
     ) -> Result<Box<RawValue>, ScriptError> {
-        let (code, kind, state) = (&self.0.code, self.name(), self.json(state)?);
-        let request = Request::Present {
+        let (code, kind) = (&self.0.code, self.name());
+        let request = |state, token| Request::Present {
             r#type: kind,
-            state: &state,
+            state,
+            token,
             id: viewer.id,
             identity: viewer.identity,
         };
-        let Presented { presented } = request.send(&*code.script)?;
+        let Presented { presented } =
+            match kept::ask(&*code.script, state, |token| request(None, Some(token)))? {
+                Some(output) => read_reply(&output)?,
+                None => request(Some(&self.json(state)?), None).send(&*code.script)?,
+            };
         if self.0.presented.is_checked_without_engine(&schema.name) {
             let value: Value =
                 serde_json::from_str(presented.get()).map_err(ScriptError::failed)?;

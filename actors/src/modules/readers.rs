@@ -1,7 +1,7 @@
 //! The views and publications that modules define. Both read events as JSON, even those of Rust aggregate types.
 
 mod batch;
-mod kept;
+pub(super) mod kept;
 mod prefetch;
 pub(super) mod publication;
 mod rows;

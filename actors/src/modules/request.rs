@@ -182,7 +182,10 @@ pub(super) enum Request<'a> {
     },
     Present {
         r#type: &'a str,
-        state: &'a RawValue,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        state: Option<&'a RawValue>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
         id: &'a str,
         identity: &'a Identity,
     },
@@ -197,7 +200,10 @@ pub(super) enum Request<'a> {
     /// sends to the module's own types.
     Transact {
         transaction: &'a str,
-        states: &'a [Box<RawValue>],
+        states: &'a [Option<Box<RawValue>>],
+        /// For each state that is not sent, its token in the engine's cache.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        tokens: Option<&'a [Option<u64>]>,
         body: &'a RawValue,
         context: &'a TransactionContext<'a>,
         #[serde(skip_serializing_if = "Option::is_none")]

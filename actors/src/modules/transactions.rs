@@ -17,6 +17,7 @@ use super::names::intern;
 use super::request::{Invalid, Request, ScriptError, Sent, read_reply};
 use super::revision::Revisions;
 use super::rules::read_object;
+use super::state::State;
 use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure};
@@ -71,6 +72,8 @@ struct Participant {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Decided {
+    #[serde(rename = "notCached")]
+    not_cached: bool,
     invalid: Option<Invalid>,
     rejection: Option<Rejection>,
     commands: Vec<Sent>,
@@ -288,39 +291,58 @@ impl TransactionCode {
         trims: bool,
     ) -> Result<Decided, Failure> {
         let members = tx.members();
-        let states = participants.iter().map(|it| members.state_json(it.index));
         let sequences = participants
             .iter()
             .map(|it| members.sequence_number(it.index));
-        let states = states.collect::<Result<Vec<_>, _>>()?;
         let context = TransactionContext {
             now: tx.now().as_millisecond(),
             principal: tx.principal(),
             occurred_at: tx.occurred_at().map(Timestamp::as_millisecond),
             sequences: sequences.collect(),
         };
-        let call = |decides_commands: bool| {
-            let request = Request::Transact {
-                transaction: self.description.name,
-                states: &states,
-                body,
-                context: &context,
-                targets: decides_commands
-                    .then(|| participants.iter().map(|it| &it.target).collect()),
-                trims,
+        // A large state is cached in an engine. The first such engine decides, and gets only the other states.
+        let cached = |it: &Participant| members.state(it.index).downcast_ref::<State>()?.cached();
+        let mut engine = participants.iter().find_map(cached).map(|it| it.engine);
+        let decided = loop {
+            let token = |it| {
+                cached(it)
+                    .filter(|it| Some(it.engine) == engine)
+                    .map(|it| it.token)
             };
-            request.send::<Decided>(&*self.code.script)
-        };
-        // A large state is cached in an engine.
-        let is_small = |state: &RawValue| state.get().len() < LARGE_STATE_BYTES;
-        let decides_commands = states.iter().all(|it| is_small(it));
-        let decided = match call(decides_commands) {
-            // A command may have exceeded a limit. It must fail in a call of its own, so that the answer names it.
-            Err(ScriptError::Failed { step, .. }) if decides_commands && step != OWN_STEP => {
-                call(false)
+            let tokens = Vec::from_iter(participants.iter().map(token));
+            let states = participants.iter().zip(&tokens).map(|(it, token)| {
+                token
+                    .is_none()
+                    .then(|| members.state_json(it.index))
+                    .transpose()
+            });
+            let states = states.collect::<Result<Vec<_>, _>>()?;
+            let call = |decides_commands: bool| {
+                let request = Request::Transact {
+                    transaction: self.description.name,
+                    states: &states,
+                    tokens: engine.map(|_| tokens.as_slice()),
+                    body,
+                    context: &context,
+                    targets: decides_commands
+                        .then(|| participants.iter().map(|it| &it.target).collect()),
+                    trims,
+                };
+                request.send_to::<Decided>(&*self.code.script, engine)
+            };
+            let is_small = |state: &RawValue| state.get().len() < LARGE_STATE_BYTES;
+            let decides_commands = states.iter().all(|it| it.as_deref().is_some_and(is_small));
+            let (decided, _) = match call(decides_commands) {
+                // A command may have exceeded a limit. It must fail in a call of its own, so that the answer names it.
+                Err(ScriptError::Failed { step, .. }) if decides_commands && step != OWN_STEP => {
+                    call(false)
+                }
+                decided => decided,
+            }?;
+            if !decided.not_cached || engine.take().is_none() {
+                break decided;
             }
-            decided => decided,
-        }?;
+        };
         match decided.invalid {
             Some(invalid) => Err(malformed(invalid.into())),
             None => Ok(decided),

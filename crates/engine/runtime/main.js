@@ -145,9 +145,17 @@ export function start(definition, cacheBytes, maxStateBytes, nextEvent, randomHe
     },
     erase: ({ type, state, context }) => runner.erase(type, state, context),
     unique: ({ type, state, id }) => uniqueValues(runner, type, state, id),
-    present: ({ type, state, id, identity }) => ({ presented: runner.present(type, state, { id, ...identity }) }),
+    present(request) {
+      const found = held(request);
+      return found ? { presented: runner.present(request.type, found.state, { id: request.id, ...request.identity }) } : NOT_CACHED;
+    },
     participants: ({ transaction, body, now, invalid }) => participants(runner, transaction, body, now, invalid),
-    transact({ transaction, states, body, context, targets, trims }) {
+    transact({ transaction, states, tokens, body, context, targets, trims }) {
+      if (tokens !== undefined) {
+        const found = /** @type {(number | null)[]} */ (tokens).map((token, at) => (token === null ? { state: states[at] } : cache.get(token)));
+        if (found.includes(undefined)) return NOT_CACHED;
+        states = found.map((it) => it?.state);
+      }
       // The transaction's `decide` gets `context.sequences`, and may change it.
       const untouched = { ...context, sequences: [...context.sequences] };
       runner.step = OWN_STEP;

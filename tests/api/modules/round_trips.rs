@@ -164,3 +164,31 @@ fn a_command_that_fails_or_ends_its_engine_fails_no_neighbour() {
     }
     assert_eq!(site.state("faulty/9")["count"], faults.len());
 }
+
+#[test]
+fn present_and_a_transaction_take_a_large_state_from_the_engine() {
+    // A state that is sent again is another object.
+    let site = serving(&format!(
+        "{LARGE} t.initial.seats = []; let last;
+        const isKept = ({{seats}}) => {{ const isSame = seats === last; last = seats; return isSame; }};
+        t.present = (state) => ({{total: state.total, isKept: isKept(state)}});
+        t.presented = {{type: 'object', properties: {{total: {{type: 'integer'}}, isKept: {{type: 'boolean'}}}}}};
+        m.transactions = {{Count: {{
+          participants: () => ['p!a', 'p!b'].map((id) => ({{type: 'tally', id}})),
+          decide: ([a, b]) => [{{send: 'tally', id: 'p!a', command: 'Add', body: {{amount: isKept(a) ? b.total : 0}}}}],
+        }}}};"
+    ));
+    let count = || drop(site.ok(&post("/v1/transactions/Count", json!({}))));
+    site.add("tally/p!a", 1);
+    site.add("tally/p!b", 10);
+    site.state("tally/p!a");
+    assert_eq!(site.state("tally/p!a"), json!({"total": 1, "isKept": true}));
+    count();
+    count();
+    assert_eq!(site.state("tally/p!a")["total"], 21);
+
+    kill_engines(&site.node);
+    assert_eq!(site.state("tally/p!b")["total"], 10);
+    count();
+    assert_eq!(site.state("tally/p!a")["total"], 21);
+}

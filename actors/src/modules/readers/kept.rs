@@ -95,7 +95,7 @@ impl Scripted {
 }
 
 /// Sends the request that is made of a state's token to the engine that keeps it. Returns `None` if none does.
-pub(super) fn ask<'a>(
+pub(in crate::modules) fn ask<'a>(
     script: &dyn Script,
     state: &State,
     request: impl FnOnce(u64) -> Request<'a>,
