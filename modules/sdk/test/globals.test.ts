@@ -1,6 +1,7 @@
 // The globals of a module, compared with those of Node.js.
 
 import assert from "node:assert/strict";
+import { hash } from "node:crypto";
 import { test } from "node:test";
 
 import { testkit } from "phalanx-sdk/testing";
@@ -31,10 +32,10 @@ function sortTrace(seed: number): string {
   return `${trace};${sorted}`;
 }
 
-test("sort makes the comparisons of V8, however inconsistent their answers are", () => {
-  const seeds = Array.from({ length: Number(process.env.SORT_CASES ?? 600) }, (_, at) => at + 1);
-  assert.notEqual(inModule(() => [].sort), [].sort);
-  for (const seed of seeds) assert.ok(inModule(() => sortTrace(seed)) === sortTrace(seed), `seed ${seed}`);
+// Replays depend on these comparisons, so they are pinned. Later versions of V8 make others for short arrays.
+test("sort makes the comparisons of Node.js 20, however inconsistent their answers are", () => {
+  const traces = Array.from({ length: 600 }, (_, at) => inModule(() => sortTrace(at + 1)));
+  assert.equal(hash("sha256", traces.join("\n")), "9960b5337a497cb419bed32fe1105a65ca51579889fbf4205090649fe40332f8");
 });
 
 test("a format is that of Node.js, or is refused", () => {
@@ -103,4 +104,23 @@ test("structuredClone copies as Node.js does", () => {
   assert.deepEqual(copy, structuredClone(value));
   assert.ok(copy.self === copy && copy.views[0].buffer === copy.views[2] && copy.views[2] !== bytes.buffer);
   for (const part of [() => 1, Symbol(), new WeakMap()]) assert.throws(() => inModule(() => structuredClone([part])), { name: "DataCloneError" });
+});
+
+test("Node's Temporal, which temporal-polyfill exports, has the module's clock and refusals", () => {
+  const { Temporal } = globalThis as any;
+  const berlin = () => Temporal.Instant.fromEpochMilliseconds(0).toZonedDateTimeISO("Europe/Berlin");
+  const inEvolve = (code: () => unknown) => {
+    const lab = { commands: { Run: { decide: () => [{ type: "Ran" }] } }, events: { Ran: { evolve: (state: unknown) => (code(), state) } } };
+    (testkit as any)({ api: 3, aggregates: { lab } }).aggregate("lab").when("Run");
+  };
+  assert.equal(inModule(() => Temporal.Now.instant().epochMilliseconds - Date.now()), 0);
+  assert.equal(inModule(() => Temporal.Now.plainDateISO().toString()), inModule(() => new Date().toISOString().slice(0, 10)));
+  assert.equal(inModule(() => berlin().hour), 1);
+  assert.throws(() => inModule(() => berlin().toPlainDate().toLocaleString("de")), /the locale `de`/);
+
+  inEvolve(() => Temporal.PlainDate.from("2021-03-28").toZonedDateTime("UTC").add({ days: 1 }));
+  assert.throws(() => inEvolve(() => Temporal.Now.plainTimeISO()), /the current time is not available here/);
+  assert.throws(() => inEvolve(() => berlin().hour), /time zones are not available here/);
+  assert.throws(() => inEvolve(() => Temporal.ZonedDateTime.from("2021-03-28T12:00[Europe/Berlin]")), /time zones are not available here/);
+  assert.ok(Temporal.Now.instant().epochMilliseconds > berlin().add({ years: 50 }).epochMilliseconds);
 });

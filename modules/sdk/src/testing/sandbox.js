@@ -7,6 +7,7 @@ import { withClock } from "../../runtime/clock.js";
 import { URL_PARTS, install as installFirst } from "../../runtime/globals.js";
 import { install as installSecond } from "../../runtime/globals2.js";
 import { RUNTIME } from "../../runtime/version.js";
+import { TEMPORAL_OBJECTS, restrictTemporal } from "./temporal.js";
 import { NativeFormat, zoneName, zoneOffset } from "./zones.js";
 
 /** @typedef {{owner: object, key: string, descriptor: PropertyDescriptor | undefined}} Property */
@@ -14,9 +15,9 @@ import { NativeFormat, zoneName, zoneOffset } from "./zones.js";
 /** Common Node.js globals that the engine lacks or replaces. Others stay, because the test runner may need them. */
 const NODE_GLOBALS = (
   "AbortController AbortSignal Blob BroadcastChannel Buffer CompressionStream CustomEvent DecompressionStream Event EventTarget File " +
-  "FormData Headers Intl MessageChannel ReadableStream Request Response TextDecoder TextEncoder TransformStream URL URLSearchParams " +
-  "WebAssembly WebSocket WritableStream clearImmediate clearInterval clearTimeout console crypto fetch global navigator process " +
-  "setImmediate setInterval setTimeout structuredClone"
+  "FormData Headers Intl MessageChannel ReadableStream Request Response TextDecoder TextEncoder TransformStream URL URLPattern " +
+  "URLSearchParams WebAssembly WebSocket WritableStream clearImmediate clearInterval clearTimeout console crypto fetch global localStorage " +
+  "navigator process sessionStorage setImmediate setInterval setTimeout structuredClone"
 ).split(" ");
 
 /**
@@ -62,7 +63,7 @@ function swap({ owner, key, descriptor }) {
  */
 function findEngineProperties(api) {
   const classes = [Date, Number, BigInt, String, Array, Object.getPrototypeOf(Int8Array), NativeFormat];
-  const owners = [globalThis, Math, Date, ...classes.map((it) => it.prototype)];
+  const owners = [globalThis, Math, Date, ...classes.map((it) => it.prototype), ...TEMPORAL_OBJECTS];
   const before = owners.flatMap((owner) =>
     Object.entries(Object.getOwnPropertyDescriptors(owner)).map(([key, descriptor]) => ({ owner, key, descriptor })),
   );
@@ -73,6 +74,7 @@ function findEngineProperties(api) {
   } else {
     installSecond({ ...host, zoneName, zoneOffset, parseQuery: (query) => [...new URLSearchParams(`?${query}`)], isLoaded: true }, api < 3 ? 1 : RUNTIME);
     redirectNativeFormats(Intl.DateTimeFormat);
+    restrictTemporal(Intl.DateTimeFormat);
   }
   const changed = before.filter(({ owner, key, descriptor }) => {
     const now = Object.getOwnPropertyDescriptor(owner, key);
@@ -91,8 +93,7 @@ function redirectNativeFormats(EngineFormat) {
     Object.defineProperty(NativeFormat.prototype, name, {
       get() {
         const options = this.resolvedOptions();
-        // Node.js 20 resolves `hour12: false` to an `hourCycle` that the engine does not support, so omit it.
-        const format = new EngineFormat(options.locale, { ...options, hourCycle: options.hour12 ? options.hourCycle : undefined });
+        const format = new EngineFormat(options.locale, options);
         return Reflect.get(format, name)?.bind(format);
       },
     });

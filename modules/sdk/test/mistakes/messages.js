@@ -10,7 +10,7 @@ const COPY = "test/mistakes/unexpected.ts";
 
 const source = readFileSync("test/mistakes/module.ts", "utf8");
 writeFileSync(COPY, source.replaceAll(MARK, "// "));
-const flags = "--strict --noEmit --skipLibCheck --target ES2024 --module NodeNext".split(" ");
+const flags = "--ignoreConfig --strict --noEmit --skipLibCheck --target ES2024 --module NodeNext".split(" ");
 const { stdout } = spawnSync(String(process.argv[2]), [...flags, COPY], { encoding: "utf8" });
 rmSync(COPY);
 

@@ -144,7 +144,7 @@ export const cases = {
   },
 };
 
-const berlin = () => Temporal.Instant.fromEpochMilliseconds(0).toZonedDateTimeISO("Europe/Berlin");
+const berlin = ({ Instant }) => Instant.fromEpochMilliseconds(0).toZonedDateTimeISO("Europe/Berlin");
 
 /** Code that a node and the test kit must refuse: the calling hook, the code, and the expected error text. */
 export const refusals = {
@@ -153,9 +153,12 @@ export const refusals = {
   zoneInEvolve: ["evolve", () => tzOffset("Europe/Berlin", new Date(0)), "time zones are not available here"],
   // luxon must not cache the zone as invalid.
   validationInEvolve: ["evolve", () => DateTime.fromMillis(0, { zone: "Europe/Berlin" }), "is not available here"],
-  // In the test kit, the polyfill holds Node.js's native `Intl.DateTimeFormat`.
-  temporalInEvolve: ["evolve", () => berlin().hour, "time zones are not available here"],
-  temporalLocale: ["decide", () => berlin().toPlainDate().toLocaleString("de"), "the locale `de`"],
+  // In the test kit, this is Node.js's native `Temporal`.
+  temporalInEvolve: ["evolve", () => berlin(Temporal).hour, "time zones are not available here"],
+  temporalClockInEvolve: ["evolve", () => Temporal.Now.instant(), "the current time is not available here"],
+  temporalLocale: ["decide", () => berlin(Temporal).toPlainDate().toLocaleString("de"), "the locale `de`"],
+  // In the test kit, this polyfill holds Node.js's native `Intl.DateTimeFormat`.
+  referenceTemporalInEvolve: ["evolve", () => berlin(Reference).hour, "time zones are not available here"],
   locale: ["decide", () => DateTime.utc().setLocale("de").toFormat("LLLL"), "the locale `de`"],
   option: ["decide", () => new Date().toLocaleString("en-US", { dateStyle: "full" }), "`dateStyle: full`"],
   combination: ["decide", () => new Intl.DateTimeFormat("en", { year: "numeric", hour: "numeric" }), "the combination"],
