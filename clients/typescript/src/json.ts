@@ -1,4 +1,4 @@
-// JSON that never rounds a 64-bit integer. Node 20 has neither `JSON.rawJSON` nor a reviver's source text, so
+// JSON that never rounds a 64-bit integer. Older browsers have neither `JSON.rawJSON` nor a reviver's source text, so
 // large integers pass through the built-in parser as strings with a random prefix.
 
 import { PhalanxError } from "./errors.js";

@@ -4,7 +4,8 @@
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
 export function startTimer(ms: number, action: () => void): () => void {
-  const timer = setTimeout(action, Math.min(ms, MAX_TIMER_MS));
+  // A deadline may have passed, and Node.js prints a warning for a negative delay.
+  const timer = setTimeout(action, Math.min(Math.max(ms, 0), MAX_TIMER_MS));
   return () => clearTimeout(timer);
 }
 

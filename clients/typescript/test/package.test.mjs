@@ -5,12 +5,11 @@ import { test } from "node:test";
 import { reactive, ref } from "vue";
 import { STORED, fakeClient } from "./fake.mjs";
 
-test("a Node that cannot require an ES module gets the CommonJS build", () => {
-  const flags = process.features.require_module ? ["--no-experimental-require-module"] : [];
+test("a loader that cannot require an ES module gets the CommonJS build", () => {
   const program = `const db = require("phalanx-client").connect({ urls: "http://127.0.0.1:1" });
     const List = () => require("phalanx-client/react").useLive(db, "accounts").status;
     require("react-dom/server").renderToString(require("react").createElement(List))`;
-  const output = execFileSync(process.execPath, [...flags, "--print", program], { cwd: new URL("..", import.meta.url) });
+  const output = execFileSync(process.execPath, ["--no-require-module", "--print", program], { cwd: new URL("..", import.meta.url) });
   assert.equal(String(output), "loading\n");
 });
 
