@@ -8,7 +8,7 @@ use harness::{repository, skipped, temp_dir};
 use crate::docs::shell_page::follow;
 
 const PAGE: &str = include_str!("../../../docs/from-sql.md");
-const CHECK_TOOLS: &str = r#"sqlite3 -version && python3 -c 'from datetime import UTC; import sqlite3, zoneinfo; zoneinfo.ZoneInfo("Europe/Berlin")'"#;
+const CHECK_TOOLS: &str = r#"sqlite3 -version && python3 -c 'import sqlite3, zoneinfo; zoneinfo.ZoneInfo("Europe/Berlin")'"#;
 
 /// Rows with offsets, a payment in advance, a skipped hour and a repeated hour, in the format of a guide.
 const UNUSUAL_TIMES: &str = r#"
@@ -58,7 +58,7 @@ fn the_converter_keeps_true_times_and_warns_of_ambiguous_ones() {
 fn follow_with_example(page: &str, outputs: usize) {
     let checked = Command::new("sh").args(["-c", CHECK_TOOLS]).output();
     if !checked.is_ok_and(|output| output.status.success()) {
-        return skipped("the guide from SQL", "no sqlite3, Python 3.11 or tzdata");
+        return skipped("the guide from SQL", "no sqlite3, Python or tzdata");
     }
     let home = temp_dir();
     if harness::sdk::link_packages("the guide from SQL", home.path()).is_none() {

@@ -344,7 +344,7 @@ pub(super) fn class_path(test: &str) -> Option<String> {
     }
     let jars = tools::installed(test, "mvn", "kafka/pom.xml", |home| {
         let mut maven = Command::new("mvn");
-        let goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
+        let goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies";
         fs::copy(
             repository().join(KAFKA_PROGRAMS).join("pom.xml"),
             home.join("pom.xml"),
