@@ -63,7 +63,7 @@ def processor_us(node: Node) -> collections.Counter[str]:
         try:
             if (task / "comm").read_text().startswith("rocksdb:"):
                 used["rocksdb"] += int((task / "schedstat").read_text().split()[0]) // 1000
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return used
 

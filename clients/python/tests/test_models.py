@@ -2,7 +2,7 @@
 
 import json
 import unittest
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Annotated, Any
 
@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field, PlainSerializer, SecretStr, create_model
 
 from phalanx_client._json import encode
 
-NOON = datetime(2030, 1, 2, 12, tzinfo=timezone.utc)
+NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
 
 
 class Line(BaseModel):

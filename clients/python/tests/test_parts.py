@@ -4,7 +4,7 @@ import dataclasses
 import pickle
 import time
 import unittest
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from email.utils import formatdate
 
 from phalanx_client import Problem, SequenceNumber, UnknownOutcomeError, connect
@@ -37,7 +37,7 @@ class Bodies(unittest.TestCase):
             cents: int
             start: datetime
 
-        job = Job(2**53 + 1, datetime(2030, 1, 2, tzinfo=timezone.utc))
+        job = Job(2**53 + 1, datetime(2030, 1, 2, tzinfo=UTC))
         self.assertEqual(encode(job), b'{"cents":9007199254740993,"start":"2030-01-02T00:00:00Z"}')
 
     def test_what_json_cannot_hold_is_refused(self):

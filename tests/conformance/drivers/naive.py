@@ -49,7 +49,7 @@ class Client:
     def ask(self, path: str, body: Any = None, headers: Members | None = None) -> Any:
         try:
             return parse(self.open(path, body, headers).read() or "{}")
-        except (OSError, HTTPException, ValueError):
+        except OSError, HTTPException, ValueError:
             return parse(self.open(path, body, headers).read() or "{}")
 
     def write(self, path: str, body: Any, headers: Members | None = None) -> Members:
@@ -57,7 +57,7 @@ class Client:
             return result(self.ask(path, body, headers))
         except Problem as problem:
             return result(problem.body)
-        except (OSError, HTTPException, ValueError):
+        except OSError, HTTPException, ValueError:
             return {"outcome": "not_applied"}
 
     def send(self, call: Members) -> Members:

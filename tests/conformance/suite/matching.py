@@ -5,9 +5,8 @@ import json
 import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 VARIABLE = re.compile(r"\$\{([\w.-]+)\}|\$(\w+)")
 POLL_INTERVAL_S = 0.04
 
@@ -62,7 +61,7 @@ def pick(value: Any, path: str) -> Any:
     for name in path.split("."):
         try:
             value = value[int(name) if isinstance(value, list) else name]
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             raise Failure(f"{path} has no value at {name}") from None
     return value
 
@@ -80,7 +79,7 @@ def fill(value: Any, variables: Mapping[str, Any]) -> Any:
     return VARIABLE.sub(lambda found: str(pick(variables, found[1] or found[2])), value)
 
 
-async def eventually(patience_s: float, check: Callable[[], Awaitable[T]]) -> T:
+async def eventually[T](patience_s: float, check: Callable[[], Awaitable[T]]) -> T:
     """Repeats a check until it passes. After the deadline, raises its last failure."""
     deadline = time.monotonic() + patience_s
     while True:

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from types import EllipsisType
+from typing import Self
 
 import httpx
 
@@ -49,7 +50,7 @@ def connect_async(
     silence: float = 45,
     view_wait: float = 2,
     http_client: Callable[[], httpx.AsyncClient] | None = None,
-) -> "AsyncClient":
+) -> AsyncClient:
     """Like `connect`, for asyncio. Callbacks may be `async`."""
     known = Positions(positions)
     io = AsyncIo(http_client)
@@ -67,7 +68,7 @@ class AsyncClient:
         self._is_session = is_session
         self._feeds = Feeds(cluster)
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -88,7 +89,7 @@ class AsyncClient:
         *,
         token: Token | EllipsisType = ...,
         on_unauthorized: Callable[[], object] | None = None,
-    ) -> "AsyncClient":
+    ) -> AsyncClient:
         """Returns a client that shares these connections but has its own positions and token, for example per user.
 
         If `token` is omitted, the new client starts with this client's token. With `token=None`, it sends no token.
@@ -103,10 +104,10 @@ class AsyncClient:
         """Replaces the token for later calls, and for open streams and live queries. Sessions keep theirs."""
         self._cluster.identity.set(token)
 
-    def aggregate(self, aggregate_type: str, aggregate_id: AggregateId) -> "AsyncAggregate":
+    def aggregate(self, aggregate_type: str, aggregate_id: AggregateId) -> AsyncAggregate:
         return AsyncAggregate(self._cluster, self._positions, aggregate_type, id_of(aggregate_id))
 
-    def view(self, name: str) -> "AsyncView":
+    def view(self, name: str) -> AsyncView:
         return AsyncView(self._cluster, self._positions, self._feeds, name)
 
     async def batch(

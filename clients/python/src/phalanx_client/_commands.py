@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from ._errors import NotAppliedError, UnknownOutcomeError, mark_unknown
 from ._http import Call, Cluster, Failure, Reply, Request, duration, failure_of, log
@@ -31,9 +31,7 @@ from ._values import (
     id_of,
 )
 
-T = TypeVar("T")
-
-BatchResult: TypeAlias = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
+type BatchResult = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
 """The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
 
 # With a lasting idempotency key, the node stores these failures. They are final: an earlier attempt
@@ -103,7 +101,7 @@ async def send_transaction(
     return await _send(cluster, positions, aggregates, request, resend, committed)
 
 
-async def _send(
+async def _send[T](
     cluster: Cluster,
     positions: Positions,
     aggregates: Sequence[AggregateName],

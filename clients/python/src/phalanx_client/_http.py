@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from copy import copy
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import httpx
@@ -24,8 +24,6 @@ from ._json import decode_object
 from ._leaders import Leaders
 from ._ordering import AggregateName, Ordering
 from ._values import with_timeline
-
-T = TypeVar("T")
 
 log = logging.getLogger("phalanx_client")
 
@@ -103,7 +101,7 @@ class Cluster:
                 raise ValueError(f"{name} must be a positive number of seconds")
         self.leaders = Leaders(self.io, self.urls, self.follows_leaders)
 
-    def with_identity(self, identity: Identity) -> "Cluster":
+    def with_identity(self, identity: Identity) -> Cluster:
         cluster = copy(self)
         cluster.identity = identity
         return cluster
@@ -279,7 +277,7 @@ class Call:
         self._was_unauthorized = False
         self._sent_at = 0.0
 
-    async def fetch(self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
+    async def fetch[T](self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
         """Retries a request until `parse` accepts the reply. Returns the last failure if it gives up."""
         while True:
             result = await self.attempt(request, parse)
@@ -306,7 +304,7 @@ class Call:
             elif not isinstance(result, Failure) or not await self.should_retry(request, result):
                 return result
 
-    async def attempt(self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
+    async def attempt[T](self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
         async def read(exchange: Exchange) -> T:
             body = decode_object(await self._read_body(request, exchange))
             self._cluster.leaders.learn(request.shard_key, self.node, exchange.response)
@@ -348,7 +346,7 @@ class Call:
             return 0
         return min(_SWITCH_PAUSE_S, cluster.max_backoff) * random.uniform(0.5, 1)
 
-    async def _attempt(self, request: Request, accept: Callable[[Exchange], Awaitable[T]]) -> T | Failure:
+    async def _attempt[T](self, request: Request, accept: Callable[[Exchange], Awaitable[T]]) -> T | Failure:
         if self._cluster.io.is_closed:
             raise RuntimeError("the client is closed")
         try:
@@ -392,7 +390,7 @@ class Call:
             headers["Authorization"] = f"Bearer {self.token}"
         return headers
 
-    async def _exchange(
+    async def _exchange[T](
         self, request: Request, headers: dict[str, str], accept: Callable[[Exchange], Awaitable[T]]
     ) -> T | Failure:
         cluster = self._cluster

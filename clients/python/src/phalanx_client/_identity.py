@@ -4,12 +4,11 @@ import base64
 import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeAlias
 
 from ._io import Io
 from ._json import decode_object
 
-Token: TypeAlias = str | Callable[[], str | Awaitable[str | None] | None] | None
+type Token = str | Callable[[], str | Awaitable[str | None] | None] | None
 
 
 async def token_of(io: Io, source: Token) -> str:

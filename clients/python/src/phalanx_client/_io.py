@@ -15,13 +15,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
 from ._cancellation import send_cancellable, spawn
-
-T = TypeVar("T")
 
 # Keep all 100 connections alive. By default httpx keeps 20, and closes the others after each request.
 _LIMITS = httpx.Limits(max_connections=100, max_keepalive_connections=100)
@@ -33,7 +31,7 @@ inherited: list[object] = []
 """Keeps a parent's connections alive in a forked child. Closing or finalising them would disturb the parent's loop."""
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that does all of its I/O through `BlockingIo`."""
     try:
         coroutine.send(None)
@@ -126,10 +124,10 @@ class Io(ABC):
     async def sleep(self, seconds: float) -> None: ...
 
     @abstractmethod
-    async def resolve(self, value: T | Awaitable[T]) -> T:
+    async def resolve[T](self, value: T | Awaitable[T]) -> T:
         """Returns a callback's result, awaiting it if needed."""
 
-    async def call(self, function: Callable[[T], object], argument: T) -> None:
+    async def call[T](self, function: Callable[[T], object], argument: T) -> None:
         """Runs a callback that may block, without stalling the coroutines started by `spawn`."""
         await self.resolve(function(argument))
 
@@ -186,7 +184,7 @@ class BlockingIo(Io):
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
-    async def resolve(self, value: T | Awaitable[T]) -> T:
+    async def resolve[T](self, value: T | Awaitable[T]) -> T:
         if inspect.isawaitable(value):
             if inspect.iscoroutine(value):
                 value.close()
@@ -236,10 +234,10 @@ class AsyncIo(Io):
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def resolve(self, value: T | Awaitable[T]) -> T:
+    async def resolve[T](self, value: T | Awaitable[T]) -> T:
         return await value if isinstance(value, Awaitable) else value
 
-    async def call(self, function: Callable[[T], object], argument: T) -> None:
+    async def call[T](self, function: Callable[[T], object], argument: T) -> None:
         # A plain function may still return an awaitable, as a lambda around a coroutine function does.
         is_async = inspect.iscoroutinefunction(function)
         await self.resolve(function(argument) if is_async else await asyncio.to_thread(function, argument))

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
-from typing import Any, ClassVar, Protocol, TypeAlias
+from typing import Any, ClassVar, Protocol
 from uuid import UUID
 
 _MAX_DECIMAL_EXPONENT = 1000
@@ -25,7 +25,7 @@ class _Dataclass(Protocol):
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
 
-Body: TypeAlias = Mapping[str, Any] | _GeneratedModel | _PydanticModel | _Dataclass
+type Body = Mapping[str, Any] | _GeneratedModel | _PydanticModel | _Dataclass
 """A command's fields: a mapping, a dataclass, or a model of pydantic 2 or openapi-python-client."""
 
 
@@ -56,7 +56,7 @@ def _from_pydantic(dumped: Any, original: Any, given: Any) -> object:
             if member is not None or value is not None or name in given
         }
     if all(isinstance(it, list | tuple) and len(it) == len(dumped) for it in (dumped, original, given)):
-        return list(map(_from_pydantic, dumped, original, given))
+        return list(map(_from_pydantic, dumped, original, given, strict=True))
     if hasattr(original, "get_secret_value") and dumped == "**********":
         raise TypeError("a pydantic secret would be sent as asterisks; give its field a serializer that reveals it")
     # False if a custom serializer has handled the value.

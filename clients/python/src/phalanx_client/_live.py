@@ -3,19 +3,17 @@
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._feed import Feed, Feeds, Subscriber
 from ._http import Reply
 from ._positions import Positions
 from ._values import Snapshot
 
-T = TypeVar("T")
-
 _TOKEN_POLL_S = 2
 
 
-class AsyncLiveQuery(Generic[T]):
+class AsyncLiveQuery[T]:
     """An endless iterator of a query's snapshots, for one reader. A slow reader skips to the newest.
 
     Reconnects indefinitely during an outage. Raises `NotAppliedError` if the node refuses the query; iterating again
@@ -40,7 +38,7 @@ class AsyncLiveQuery(Generic[T]):
         self._is_reading = False
         self._is_closed = False
 
-    def __aiter__(self) -> "AsyncLiveQuery[T]":
+    def __aiter__(self) -> AsyncLiveQuery[T]:
         return self
 
     async def __anext__(self) -> Snapshot[T]:
@@ -61,7 +59,7 @@ class AsyncLiveQuery(Generic[T]):
             self._is_reading = False
         raise StopAsyncIteration
 
-    async def __aenter__(self) -> "AsyncLiveQuery[T]":
+    async def __aenter__(self) -> AsyncLiveQuery[T]:
         return self
 
     async def __aexit__(self, *_: object) -> None:

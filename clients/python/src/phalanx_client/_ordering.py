@@ -7,11 +7,10 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
-from typing import TypeAlias
 
 from ._io import Io, Signal
 
-AggregateName: TypeAlias = tuple[str, str]
+type AggregateName = tuple[str, str]
 
 
 class Ordering:

@@ -5,12 +5,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime
 from enum import Enum
 from numbers import Number
-from typing import TypeAlias, TypeGuard
+from typing import TypeGuard
 from uuid import UUID
 
 from ._json import timestamp
 
-Where: TypeAlias = Mapping[str, object] | Sequence[Mapping[str, object]]
+type Where = Mapping[str, object] | Sequence[Mapping[str, object]]
 """Filters, keyed by query parameter name. A row must match every filter. A column may have several."""
 
 _PREFIX = re.compile(r"^(and[0-9]+\.)+")

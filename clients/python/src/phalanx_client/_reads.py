@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 from uuid import UUID
 
 import httpx
@@ -18,8 +18,7 @@ from ._query import Where, key_filters_of, query_of, text_of
 from ._streams import AsyncStream
 from ._values import Group, Groups, Page, Walk, with_timeline
 
-T = TypeVar("T")
-_Send = Callable[[Request], Awaitable[T | Failure]]
+type _Send[T] = Callable[[Request], Awaitable[T | Failure]]
 
 
 class _BinaryFile(Protocol):
@@ -220,10 +219,10 @@ class AsyncView:
         """Streams the keys of changed rows; after a `reset`, read all rows again. `where` filters the key column."""
         return AsyncStream(self._cluster, f"{self._path}/changes", key_filters_of(where), cursor, is_of_view=True)
 
-    def _json(self, parse: Callable[[Reply], T]) -> _Send[T]:
+    def _json[T](self, parse: Callable[[Reply], T]) -> _Send[T]:
         return lambda request: Call(self._cluster).fetch(request, parse)
 
-    async def _read(
+    async def _read[T](
         self,
         path: str,
         query: Sequence[tuple[str, str]],
@@ -263,7 +262,7 @@ def _having(conditions: str | Sequence[str]) -> list[tuple[str, str]]:
     return [("group[having]", each) for each in ([conditions] if isinstance(conditions, str) else conditions)]
 
 
-async def read_at(positions: Positions, request: Request, after: str, send: _Send[T]) -> T | Failure:
+async def read_at[T](positions: Positions, request: Request, after: str, send: _Send[T]) -> T | Failure:
     """Sends a read that must reflect the log positions in `after`.
 
     If the cluster does not know those positions, for example after a restore, this drops the lost ones from
@@ -281,11 +280,11 @@ async def read_at(positions: Positions, request: Request, after: str, send: _Sen
     return result
 
 
-def found(result: T | Failure, absent_code: str) -> T | None:
+def found[T](result: T | Failure, absent_code: str) -> T | None:
     return None if isinstance(result, Failure) and result.code == absent_code else _required(result)
 
 
-def _required(result: T | Failure) -> T:
+def _required[T](result: T | Failure) -> T:
     if isinstance(result, Failure):
         raise result.error()
     return result

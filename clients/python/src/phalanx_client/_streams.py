@@ -9,6 +9,7 @@ import re
 import time
 from collections import deque
 from collections.abc import Sequence
+from typing import Self
 
 import httpx
 
@@ -69,7 +70,7 @@ class AsyncStream:
         """Where to resume after the last message returned. It also advances over events that a filter omits."""
         return self._cursor
 
-    def __aiter__(self) -> "AsyncStream":
+    def __aiter__(self) -> AsyncStream:
         return self
 
     async def __anext__(self) -> Message:
@@ -79,7 +80,7 @@ class AsyncStream:
                 return message
         raise StopAsyncIteration
 
-    async def __aenter__(self) -> "AsyncStream":
+    async def __aenter__(self) -> Self:
         # Without a cursor, wait for the first id, so that `after="now"` refers to this moment.
         await self._fill(needs_frame=self._cursor is None)
         while self._frames and _is_checkpoint(self._frames[0]):

@@ -4,7 +4,7 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from types import EllipsisType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Self
 
 import httpx
 
@@ -19,18 +19,13 @@ from ._streams import AsyncStream
 from ._values import Groups, Message, Page, Snapshot
 from ._worker import AsyncWorker
 
-Inner = TypeVar("Inner")
-P = ParamSpec("P")
-T = TypeVar("T")
-U = TypeVar("U")
 
-
-class _Wrapper(Generic[Inner]):
+class _Wrapper[Inner]:
     def __init__(self, inner: Inner) -> None:
         self._inner = inner
 
 
-def _forward(
+def _forward[Inner, **P, T, U](
     method: Callable[Concatenate[Inner, P], T], convert: Callable[[T], U]
 ) -> Callable[Concatenate[_Wrapper[Inner], P], U]:
     """Wraps `method` to `convert` its result, keeping its parameters and documentation."""
@@ -46,13 +41,13 @@ def _forward(
     return forwarded
 
 
-def _blocking(
+def _blocking[Inner, **P, T](
     method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[_Wrapper[Inner], P], T]:
     return _forward(method, run_blocking)
 
 
-def _iterating(
+def _iterating[Inner, **P, T](
     method: Callable[Concatenate[Inner, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[_Wrapper[Inner], P], Iterator[T]]:
     async def take(items: AsyncIterator[T]) -> T:
@@ -66,7 +61,7 @@ def _iterating(
     return _forward(method, iterate)
 
 
-class LiveQuery(_Wrapper[AsyncLiveQuery[T]]):
+class LiveQuery[T](_Wrapper[AsyncLiveQuery[T]]):
     """An endless iterator of a query's snapshots, for one reader. A slow reader skips to the newest.
 
     Reconnects indefinitely during an outage. Raises `NotAppliedError` if the node refuses the query; iterating again
@@ -77,7 +72,7 @@ class LiveQuery(_Wrapper[AsyncLiveQuery[T]]):
         """Ends the iteration, even if it is waiting in another thread."""
         run_blocking(self._inner.close())
 
-    def __iter__(self) -> "LiveQuery[T]":
+    def __iter__(self) -> LiveQuery[T]:
         return self
 
     def __next__(self) -> Snapshot[T]:
@@ -86,7 +81,7 @@ class LiveQuery(_Wrapper[AsyncLiveQuery[T]]):
         except StopAsyncIteration:
             raise StopIteration from None
 
-    def __enter__(self) -> "LiveQuery[T]":
+    def __enter__(self) -> LiveQuery[T]:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -107,7 +102,7 @@ class Stream(_Wrapper[AsyncStream]):
         """Where to resume after the last message returned. It also advances over events that a filter omits."""
         return self._inner.cursor
 
-    def __iter__(self) -> "Stream":
+    def __iter__(self) -> Stream:
         return self
 
     def __next__(self) -> Message:
@@ -116,7 +111,7 @@ class Stream(_Wrapper[AsyncStream]):
         except StopAsyncIteration:
             raise StopIteration from None
 
-    def __enter__(self) -> "Stream":
+    def __enter__(self) -> Self:
         run_blocking(self._inner.__aenter__())
         return self
 
@@ -178,14 +173,14 @@ class Client(_Wrapper[AsyncClient]):
         *,
         token: str | Callable[[], str | None] | EllipsisType | None = ...,
         on_unauthorized: Callable[[], object] | None = None,
-    ) -> "Client":
+    ) -> Client:
         """Returns a client that shares these connections but has its own positions and token, for example per user.
 
         If `token` is omitted, the new client starts with this client's token. With `token=None`, it sends no token.
         """
         return Client(self._inner.session(positions, token=token, on_unauthorized=on_unauthorized))
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

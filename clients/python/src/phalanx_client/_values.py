@@ -3,15 +3,13 @@
 import re
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
-from typing import Any, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Literal, Self
 from uuid import UUID
 
 from ._errors import PhalanxError, Problem
 from ._json import Body
 
-T = TypeVar("T")
-
-AggregateId: TypeAlias = str | int | UUID
+type AggregateId = str | int | UUID
 
 
 def id_of(given: AggregateId) -> str:
@@ -30,7 +28,7 @@ class SequenceNumber(int):
 
     timeline: int
 
-    def __new__(cls, number: int, timeline: int = 0) -> "SequenceNumber":
+    def __new__(cls, number: int, timeline: int = 0) -> Self:
         self = super().__new__(cls, number)
         self.timeline = timeline
         return self
@@ -232,7 +230,7 @@ class Walk:
 
 
 @dataclass(frozen=True)
-class Snapshot(Generic[T]):
+class Snapshot[T]:
     """The state of a live query. Unless `status` is `live`, `result` may be out of date, or `None`.
 
     `status` is `loading` after a change of user, `behind` while the view lags (see `lag`), and `reconnecting` after a
