@@ -179,7 +179,7 @@ microbench: setup ## The criterion benches of the parts
 
 # Phalanx and the systems compared with it are started, measured and stopped in turn.
 # Three of them come from Debian: apt-get install postgresql redis-server etcd-server
-# Pekko needs PostgreSQL too, and: apt-get install maven default-jdk-headless
+# Pekko needs PostgreSQL too, and Java 25 with Maven 3.10.
 # Restate takes part after: .ci/restate install
 .PHONY: compare
 compare: contestants ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis and others

@@ -16,7 +16,7 @@ public final class Main {
   /** Takes its settings from system properties, and listens once every node has joined. */
   public static void main(String[] arguments) {
     // Exit on a startup failure; otherwise Pekko's threads keep the JVM alive.
-    Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> exit(error));
+    Thread.currentThread().setUncaughtExceptionHandler((_, error) -> exit(error));
     ActorSystem<Void> system = ActorSystem.create(Behaviors.empty(), "peer");
     Config peer = system.settings().config().getConfig("peer");
     if (peer.getInt("cluster-port") == peer.getInt("seed-port")) {

@@ -57,7 +57,7 @@ final class Routes {
     JsonNode fields;
     try {
       fields = JSON.readTree(body);
-    } catch (IOException error) {
+    } catch (IOException _) {
       return now(problem(400, "malformed-body", ""));
     }
     String owner = fields.path("owner").textValue();

@@ -11,6 +11,7 @@
       <dependency>
         <groupId>org.apache.pekko</groupId>
         <artifactId>pekko-bom_2.13</artifactId>
+        <!-- Later releases did not resolve: their BOM and some modules were missing. -->
         <version>1.7.0</version>
         <type>pom</type>
         <scope>import</scope>
@@ -34,7 +35,7 @@
     <dependency>
       <groupId>org.apache.pekko</groupId>
       <artifactId>pekko-http_2.13</artifactId>
-      <version>1.3.0</version>
+      <version>1.4.2</version>
     </dependency>
     <dependency>
       <groupId>org.apache.pekko</groupId>
@@ -49,7 +50,7 @@
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>2.0.17</version>
+      <version>2.0.20</version>
     </dependency>
   </dependencies>
 </project>
