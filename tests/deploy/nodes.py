@@ -23,7 +23,6 @@ class Client:
         self.secrets = secrets
         context = ssl.create_default_context(cafile=secrets / "nodes/ca.crt")
         context.check_hostname = check_hostname
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
         handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         self.opener = urllib.request.build_opener(*handlers)
 

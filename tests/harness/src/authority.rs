@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    date_time_ymd,
+    KeyUsagePurpose, date_time_ymd,
 };
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -90,6 +90,8 @@ impl Authority {
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        // Python's strict verification requires this, and the authority's key identifier in `sign`.
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("a key can be made");
         let certificate = params.self_signed(&key).expect("a CA signs itself").pem();
@@ -112,6 +114,7 @@ impl Authority {
         let epoch = date_time_ymd(1970, 1, 1);
         params.not_before = epoch + (now() - spec.since) + spec.begins_in;
         params.not_after = epoch + spec.until;
+        params.use_authority_key_identifier_extension = true;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         if spec.for_clients {
             let clients = ExtendedKeyUsagePurpose::ClientAuth;
