@@ -27,8 +27,9 @@ def public(name, **members):
 def token(name="rsa", algorithm=None, kid=None, key=None, **changes):
     claims = {"iss": sys.argv[1], "aud": "phalanx", "sub": "ada", "exp": NOW + 3600, "roles": ["customer", "other"]}
     claims = {claim: value for claim, value in (claims | changes).items() if value is not None}
-    signer = None if algorithm == "none" else key or KEYS[name][1]
-    return jwt.encode(claims, signer, algorithm or KEYS[name][0], headers={"kid": kid or name})
+    algorithm = algorithm or KEYS[name][0]
+    signer = None if algorithm == "none" else jwt.Key.load(key or KEYS[name][1], algorithm)
+    return jwt.encode(claims, signer, algorithm, headers={"kid": kid or name})
 
 
 SECRET = {"kty": "oct", "kid": "shared", "k": "c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0"}
