@@ -110,9 +110,10 @@ pub fn repository() -> &'static Path {
 
 /// A directory below cargo's target directory that persists between runs.
 fn cache_dir() -> PathBuf {
-    // Cargo gives `CARGO_TARGET_TMPDIR` to test crates only. It is `tmp` beside `<profile>/deps/<test>`.
+    // Cargo gives `CARGO_TARGET_TMPDIR` to test crates only. It is `tmp` beside
+    // `<profile>/build/<package>/<hash>/out/<test>`.
     let test = std::env::current_exe().expect("the test binary has a path");
-    let build = test.ancestors().nth(3);
+    let build = test.ancestors().nth(6);
     let directory = build.map_or_else(std::env::temp_dir, |build| build.join("tmp"));
     std::fs::create_dir_all(&directory).expect("the build directory is writable");
     directory
