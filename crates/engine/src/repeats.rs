@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 
 use crate::instance::Instance;
 use crate::protocol::{Cause, ScriptFailure};
@@ -30,6 +30,8 @@ pub(crate) struct Subject<'a> {
     command: &'a str,
     /// The key of the cached state that the command starts from.
     token: Option<u64>,
+    /// The same for each participant of a transaction.
+    tokens: Vec<Option<u64>>,
     /// The key under which the next state is cached, instead of being returned.
     keep: Option<u64>,
 }
@@ -100,7 +102,20 @@ impl Repeat {
         input: &str,
     ) -> Option<Self> {
         let input = match subject.token {
-            None => input.to_owned(),
+            None if subject.tokens.is_empty() => input.to_owned(),
+            None => {
+                let mut request = members(input)?;
+                request.remove("tokens");
+                let mut states: Vec<Box<RawValue>> =
+                    serde_json::from_str(request.get("states")?.get()).ok()?;
+                for (state, token) in states.iter_mut().zip(&subject.tokens) {
+                    if let Some(token) = token {
+                        *state = cached_state(first, *token)?;
+                    }
+                }
+                request.insert("states".to_owned(), to_raw_value(&states).ok()?);
+                serde_json::to_string(&request).ok()?
+            }
             Some(token) => {
                 let mut request = members(input)?;
                 request.remove("token");

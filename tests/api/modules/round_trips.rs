@@ -132,8 +132,8 @@ fn a_what_if_or_a_difference_folds_many_events_in_one_call() {
     };
     let calls = calls_of(&site, || {
         let (answer, total) = (what_if(7).json(), 900 * 901 / 2);
-        assert_eq!(answer["actual"]["state"]["total"], total);
-        let hypothetical = &answer["hypothetical"]["state"]["total"];
+        assert_eq!(answer["actual"]["total"], total);
+        let hypothetical = &answer["hypothetical"]["total"];
         assert_eq!(*hypothetical, 10 + 2 * (total - 10) + 3 * 7);
         let difference = site.get("/v1/aggregates/tally/a/diff?from=4&to=800");
         assert_eq!(difference["difference"][0]["value"], 800 * 801 / 2);
@@ -170,25 +170,31 @@ fn present_and_a_transaction_take_a_large_state_from_the_engine() {
     // A state that is sent again is another object.
     let site = serving(&format!(
         "{LARGE} t.initial.seats = []; let last;
-        const isKept = ({{seats}}) => {{ const isSame = seats === last; last = seats; return isSame; }};
-        t.present = (state) => ({{total: state.total, isKept: isKept(state)}});
-        t.presented = {{type: 'object', properties: {{total: {{type: 'integer'}}, isKept: {{type: 'boolean'}}}}}};
+        const note = ({{seats}}, who) => {{ if (seats === last) console.log(`kept for ${{who}}`); last = seats; }};
+        t.present = (state) => {{ note(state, 'present'); return {{total: state.total}}; }};
+        t.presented = {{}};
         m.transactions = {{Count: {{
           participants: () => ['p!a', 'p!b'].map((id) => ({{type: 'tally', id}})),
-          decide: ([a, b]) => [{{send: 'tally', id: 'p!a', command: 'Add', body: {{amount: isKept(a) ? b.total : 0}}}}],
+          decide: ([a, b]) => {{
+            note(a, 'Count');
+            return [{{send: 'tally', id: 'p!a', command: 'Add', body: {{amount: b.total}}}}];
+          }},
         }}}};"
     ));
     let count = || drop(site.ok(&post("/v1/transactions/Count", json!({}))));
     site.add("tally/p!a", 1);
     site.add("tally/p!b", 10);
-    site.state("tally/p!a");
-    assert_eq!(site.state("tally/p!a"), json!({"total": 1, "isKept": true}));
-    count();
-    count();
-    assert_eq!(site.state("tally/p!a")["total"], 21);
+    for total in [11, 21] {
+        count();
+        assert_eq!(site.state("tally/p!a"), json!({"total": total}));
+    }
+    harness::wait::until("both find the state in the engine", super::SOON, || {
+        let logs = site.get("/v1/modules/tally/logs").to_string();
+        (logs.contains("kept for present") && logs.contains("kept for Count")).then_some(())
+    });
 
     kill_engines(&site.node);
     assert_eq!(site.state("tally/p!b")["total"], 10);
     count();
-    assert_eq!(site.state("tally/p!a")["total"], 21);
+    assert_eq!(site.state("tally/p!a")["total"], 31);
 }
