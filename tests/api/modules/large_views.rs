@@ -50,7 +50,11 @@ fn post(site: &Fixture, length: usize) -> Value {
 
 /// The number of rows in the private table of a view.
 fn private_rows(site: &Fixture, store: &str, view: &str) -> i64 {
-    let sql = format!("SELECT count(*) FROM b{}___state", build_of(site, view));
+    let schema = if store == "sqlite" { "main" } else { "phalanx" };
+    let sql = format!(
+        "SELECT count(*) FROM {schema}.b{}___state",
+        build_of(site, view)
+    );
     if store != "sqlite" {
         let database = store.rsplit('/').next().unwrap().split('?').next().unwrap();
         let count = Postgres::shared().unwrap().sql(database, &sql);
