@@ -293,6 +293,10 @@ impl ProjectorState {
             let Some(bytes) = self.inputs.fill(limits.as_ref()).await.map_err(Arc::new)? else {
                 break Next::AwaitShards;
             };
+            // These events may be newer than a pause that began during this batch.
+            if !is_paused && *self.paused.borrow() {
+                break Next::Continue;
+            }
             bytes_left = bytes_left.saturating_sub(bytes);
             if paced_until.is_some() {
                 self.chunk_events = self.chunk_events.min(pacing::CHUNK_EVENTS);
