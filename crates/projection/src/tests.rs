@@ -15,7 +15,6 @@ mod queries;
 mod rebuilds;
 mod restarts;
 mod room;
-mod row_filters;
 mod screens;
 mod shared;
 mod terms;

@@ -3,6 +3,7 @@
 mod indexes;
 mod live_slots;
 mod reports;
+mod row_filters;
 mod ties;
 
 use std::borrow::Cow;

@@ -247,6 +247,6 @@ async fn postgresql_has_the_statistics_of_rebuilt_rows_when_they_begin_to_answer
     until("the swap", async || build() != old).await;
     let table = format!("b{}_tickets", build());
     let columns = format!("SELECT count(*) FROM pg_stats WHERE tablename = '{table}'");
-    assert_eq!(world.sql(&columns), "6");
+    assert_eq!(world.sql(&columns), "7");
     projections.stop().await;
 }

@@ -7,8 +7,8 @@ use phalanx_actors::projection::{
 };
 use phalanx_domain::{Account, AccountEvent};
 
-use super::super::*;
-use super::kit::{SHARDS, World, all, on_both_stores, rows, until};
+use crate::tests::kit::{SHARDS, World, all, on_both_stores, rows, until};
+use crate::*;
 
 on_both_stores!(
     pages_and_changes_show_the_same_rows,
