@@ -174,3 +174,37 @@ fn previoussequence_follows_the_active_mapping_whatever_is_cached() {
     add("b", &[2]);
     assert_eq!(pull(1), [(1, None)]);
 }
+
+#[test]
+fn waiting_messages_are_mapped_by_the_code_that_is_deployed_when_they_are_sent() {
+    let site = serving(&["tally"]);
+    let action = |name: &str| {
+        site.ok(&post(
+            &format!("/v1/subscriptions/worker/{name}"),
+            json!({}),
+        ))
+    };
+    site.ok(&subscribe("worker", "tally_feed"));
+    for (id, amount) in [("a", 1), ("b", 2), ("a", 3), ("c", 4)] {
+        site.add(&format!("tally/{id}"), amount);
+    }
+    let leased = action("pull?wait=9s&limit=1");
+    assert_eq!(each(&leased["events"], "data"), json!([{"amount": 1}]));
+    site.wait_for("/v1/subscriptions/worker", "/lag/events", json!(4));
+
+    let tenfold = "feed.on.tally.Added = ({amount}) => amount === 4 ? null : {type: 'added', data: {amount: 10 * amount}};";
+    site.deploy("tally", &tally("tally", tenfold));
+    let token = json!({"ack_token": leased["ack_token"]});
+    site.ok(&post("/v1/subscriptions/worker/ack", token));
+    site.add("tally/c", 5);
+    let events = each(&site.pull("worker", 3), "data");
+    let mut amounts = Vec::from_iter(
+        events
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it["amount"].as_i64()),
+    );
+    amounts.sort_unstable();
+    assert_eq!(amounts, [20, 30, 50].map(Some));
+}

@@ -132,9 +132,27 @@ pub(super) struct Window {
     backlog_events: u64,
     /// How many messages of erased aggregates were dropped since the last `take_erased`.
     erased: u64,
+    /// Messages that an earlier module revision has mapped go back to their backlog before they are sent.
+    revision: u64,
 }
 
 impl Window {
+    /// Has the messages of earlier revisions mapped again. Those in flight follow if their attempt fails.
+    pub(super) fn require_revision(&mut self, revision: u64) {
+        if std::mem::replace(&mut self.revision, revision) == revision {
+            return;
+        }
+        let ready = self.ready.iter_mut().flat_map(|it| it.drain(..));
+        let defective = self
+            .defective
+            .drain(..)
+            .map(|it| (it.stream.clone(), it.time_us));
+        let waiting = Vec::from_iter(ready.map(|it| (it.stream, it.since_us)).chain(defective));
+        for (stream, since_us) in waiting {
+            self.enqueue(stream, since_us);
+        }
+    }
+
     pub(super) fn has_room(&self) -> bool {
         self.size.is_below(FULL)
     }
@@ -354,11 +372,18 @@ impl Window {
         let Some(stream_queue) = self.stream_queues.get(&stream) else {
             return;
         };
+        let replayed = stream_queue.replayed;
+        let is_outdated =
+            (stream_queue.messages.get(replayed)).is_some_and(|it| it.revision < self.revision);
         match stream_queue.messages.front() {
             Some(_) if stream_queue.erased > 0 => {
                 let count = stream_queue.erased;
                 self.acknowledge(&stream, count);
                 self.erased += count as u64;
+                self.enqueue(stream, since_us);
+            }
+            Some(_) if is_outdated => {
+                self.trim(&stream, replayed);
                 self.enqueue(stream, since_us);
             }
             Some(front) if front.defect.is_some() => self.defective.push(Arc::clone(front)),
@@ -382,22 +407,20 @@ impl Window {
     /// Delays an in-flight stream's next attempt until `until`. If the window is half full, trims the stream's queue to
     /// make room for others.
     pub(super) fn delay(&mut self, stream: StreamName, until: Instant) {
-        if !self.size.is_below(HALF) {
-            self.trim(&stream);
+        if !self.size.is_below(HALF)
+            && let Some(queue) = self.stream_queues.get(&stream)
+        {
+            self.trim(&stream, queue.replayed.max(queue.alone).max(1));
         }
         self.delayed.push(Reverse((until, stream)));
     }
 
-    /// Frees memory by moving an in-flight stream's later messages to its backlog.
-    fn trim(&mut self, stream: &StreamName) {
+    /// Moves an in-flight stream's messages to its backlog, but for the first `kept`.
+    fn trim(&mut self, stream: &StreamName, kept: usize) {
         let Some(stream_queue) = self.stream_queues.get_mut(stream) else {
             return;
         };
-        let kept = stream_queue
-            .replayed
-            .max(stream_queue.alone)
-            .max(1)
-            .min(stream_queue.messages.len());
+        let kept = kept.min(stream_queue.messages.len());
         let tail = stream_queue.messages.split_off(kept);
         let (Some(first), Some(last)) = (tail.front(), tail.back()) else {
             return;

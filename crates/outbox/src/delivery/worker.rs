@@ -144,18 +144,15 @@ impl<'a> Worker<'a> {
         let (context, shard) = (Arc::clone(&self.deps.context), self.deps.shard);
         let mut breaker_closed = self.deps.breaker.watch();
         let revisions = context.model.revisions();
-        let is_module_publication = context
-            .own_publications
-            .get(&self.deps.assignment.publication)
-            .is_none();
+        let is_module_publication = self.is_module_publication();
         loop {
             while let Some(finished) = self.tasks.try_join_next() {
                 self.finish(finished?);
             }
             self.advance_time();
+            let revision = self.follow_deployments();
             let has_replayed = Box::pin(self.fill_window()).await?;
             self.park_defective();
-            let revision = revisions.number();
             let has_probes = is_module_publication && self.letters.probe_unmapped(revision);
             let blocked_until = self.dispatch();
             if self.save_at.is_some_and(|at| at <= Instant::now())
@@ -195,6 +192,20 @@ impl<'a> Worker<'a> {
             }
             tokio::task::coop::consume_budget().await;
         }
+    }
+
+    fn is_module_publication(&self) -> bool {
+        let own = &self.deps.context.own_publications;
+        own.get(&self.deps.assignment.publication).is_none()
+    }
+
+    /// Has waiting messages mapped again if a module was deployed since. Returns the current revision.
+    fn follow_deployments(&mut self) -> u64 {
+        let revision = self.deps.context.model.revisions().number();
+        if self.is_module_publication() {
+            self.window.require_revision(revision);
+        }
+        revision
     }
 
     /// Reads backlogs, new events and retried dead letters into the window. Returns whether the retry of

@@ -23,6 +23,8 @@ impl Worker<'_> {
         match control {
             Control::Lease(_, _, responder) if responder.is_closed() => {}
             Control::Lease(limit, duration, responder) => {
+                self.follow_deployments();
+                self.reader.read_backlogs(&mut self.window).await?;
                 let batch = self.lease(limit, duration);
                 self.respond(responder, Ok(batch));
             }
