@@ -227,9 +227,7 @@ impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
                 return Ok(None);
             }
             let folded = cached.as_deref().and_then(|state| state.downcast_ref());
-            if folded.is_some_and(|folded: &Replayed<A::State>| {
-                folded.sequence == sequence && !folded.is_unverified
-            }) {
+            if folded.is_some_and(|folded: &Replayed<A::State>| folded.sequence == sequence) {
                 return Ok(cached);
             }
             let folded = states::before(&Native::<A>::new(), journal, shard, record).await?;

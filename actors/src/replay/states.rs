@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::value::RawValue;
 
 use super::cache::{self, FoldCache, SharedState};
-use super::fold::{self, LoadError};
+use super::fold::{self, Bound, LoadError};
 use super::ports::Journal;
 use super::rules::Rules;
 use crate::api::names::ShardId;
@@ -25,6 +25,15 @@ pub(crate) async fn before(
         // waiting forces an index write.
         journal.wait_indexed(shard, record.first_position).await?;
         folded = cache::state_at(rules, journal, shard, stream, sequence).await?;
+    }
+    // Other code has made the snapshot. A read may use that until it is verified, but a message cannot be taken back.
+    if folded.is_unverified {
+        let bound = Bound {
+            sequence,
+            ..Bound::NEWEST
+        };
+        let replayed = fold::replay_from_start(rules, journal, shard, stream, bound).await?;
+        folded = journal.folds().insert(rules, stream, replayed);
     }
     if folded.sequence != sequence {
         return Err(LoadError::Fold {
