@@ -343,7 +343,10 @@ impl Modules {
         };
         let outdate = |index: &mut Index, views: BTreeSet<String>, keeps_rows: bool| {
             for view in &views {
-                match (is_built(index, view), keeps_rows) {
+                match (
+                    is_built(index, view),
+                    keeps_rows && next.can_keep_rows(view),
+                ) {
                     (true, true) => index.keep_rows(view, next.view_code_revision(view)),
                     (true, false) => index.rebuild(view),
                     (false, _) => {}

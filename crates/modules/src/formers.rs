@@ -57,8 +57,9 @@ impl Modules {
             let name = &view.reader.name;
             let version = before.index.view_version(name).version;
             let is_rebuilt = index.view_version(name).version != version;
-            let takes_new_code =
-                !is_rebuilt && (keeps_rows || folds_new_events(view, before, next));
+            let takes_new_code = !is_rebuilt
+                && ((keeps_rows && before.can_keep_rows(name))
+                    || folds_new_events(view, before, next));
             let is_maker = |it: &Former| it.views.get(name) == Some(&version);
             if is_checked || takes_new_code {
                 for former in index.formers.iter_mut().filter(|it| is_maker(it)) {

@@ -113,6 +113,11 @@ impl Installed {
         views.filter(|(_, it)| !it.is_on_demand)
     }
 
+    /// A view of a state cannot keep its rows, because new code would go on from states that it did not compute.
+    pub(super) fn can_keep_rows(&self, view: &str) -> bool {
+        !(self.views()).any(|(_, it)| it.reader.name == view && it.is_of_state)
+    }
+
     pub(super) fn texts_not_in(&self, before: &Self) -> Texts {
         let mut texts = self.texts.clone();
         texts.retain(|hash, _| !before.texts.contains_key(hash));

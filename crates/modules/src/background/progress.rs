@@ -133,8 +133,8 @@ impl Progress {
         self.views
             .extend(views.into_iter().map(|name| DifferingView {
                 version: active.index.view_version(&name).version,
+                keeps_rows: keeps_rows && active.can_keep_rows(&name),
                 name,
-                keeps_rows,
             }));
     }
 

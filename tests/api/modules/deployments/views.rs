@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{add_to_many, finished_check, repeat, wait_for_total, with_helpers, without_sample};
 use crate::cases::Fixture;
 use crate::modules::bills::{bills, build_of, charge, rebuild};
-use crate::modules::{Modules as _, fixture, serving, tally, text};
+use crate::modules::{Modules as _, fixture, serving, subscribe, tally, text};
 
 const HUNDREDFOLD: &str = "view.on.tally.Added = (data, {id}, rows) => rows.put({id, total: (rows.get(id)?.total ?? 0) + data.amount * 100});";
 const READER: &str = "export default {api: 3, views: {
@@ -248,4 +248,35 @@ fn kept_rows_are_marked_until_the_next_rebuild() {
         wait_for_total(&site, &row, 1000);
         assert_eq!(mark(&site), None, "{name}");
     }
+}
+
+#[test]
+fn a_view_of_a_state_keeps_no_rows() {
+    let site = serving(&[]);
+    site.deploy("tally", &with_helpers("tally", ""));
+    site.deploy("reader", READER);
+    site.row("states/a", &site.add("tally/a", 5));
+    let hundredfold = with_helpers("tally", "weigh = it => it * 100;");
+    site.deploy("tally?refold=true&keep_rows=true", &hundredfold);
+    site.add("tally/a", 1);
+    wait_for_total(&site, "states/a", 600);
+    assert_eq!(site.get("/v1/projections/states").get("kept_rows"), None);
+}
+
+#[test]
+fn no_message_has_a_state_from_the_snapshot_of_former_code() {
+    const TOTALS: &str = "feed.withState = true;
+        feed.on.tally.Added = ({amount}, _, {total}) => amount === 7 ? {type: 'added', data: {amount: total}} : null;";
+    let site = without_sample();
+    site.deploy("tally", &with_helpers("tally", TOTALS));
+    site.ok(&subscribe("worker", "tally_feed"));
+    // The background check comes to the long stream last.
+    add_to_many(&site, "tally", 2000);
+    repeat(&site, "tally/z", 2, 2000);
+    site.add("tally/z", 7);
+    assert_eq!(site.pull("worker", 1)[0]["data"]["amount"], 4007);
+    let changed = format!("{TOTALS} weigh = it => it === 2 ? 3 : it;");
+    site.deploy("tally", &with_helpers("tally", &changed));
+    site.add("tally/z", 7);
+    assert_eq!(site.pull("worker", 1)[0]["data"]["amount"], 6014);
 }
