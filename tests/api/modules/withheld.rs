@@ -76,7 +76,9 @@ fn a_column_that_becomes_hidden_is_gone_before_the_rebuild_ends() {
 fn a_live_query_loses_a_column_that_its_paused_link_hides() {
     on_both_stores(|store| {
         let site = billing(store, STAFF);
-        site.row("staff/a", &charge(&site, "a", "secret", 7));
+        let charged = charge(&site, "a", "secret", 7);
+        site.row("staff/a", &charged);
+        site.row("desks/a", &charged);
         operate(&site, "staff", "pause");
         // The cursor of the first result is beyond the paused view.
         site.row("desks/b", &charge(&site, "b", "secret", 1));
