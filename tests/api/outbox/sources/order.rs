@@ -150,7 +150,7 @@ fn an_early_message_is_retried_between_a_new_event_and_the_next_message() {
     };
     // The amounts of the account's events, of which the second is the withdrawal.
     let assert_order = |site: &Site, account: &str| {
-        site.wait_for(&client::account_target(account), "/state/currency", "EUR");
+        site.wait_for(&format!("/v1/views/accounts/{account}"), "/currency", "EUR");
         site.wait_deposits(account, [50, 30, 7]);
     };
     bus.send(["parked", "restarted", "direct"].map(|it| plain(it, 50)));
