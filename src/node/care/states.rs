@@ -42,7 +42,7 @@ pub(crate) async fn run(journal: Journal, model: CommandModel) {
                 let cursor = cursors.entry((shard, kind)).or_default();
                 let (model, after) = (model.clone(), cursor.take());
                 let check = move |journal: &Journal| sample(journal, &model, shard, kind, after);
-                *cursor = journal.read_blocking(check).await;
+                *cursor = journal.read_uncached(check).await;
             }
         }
         sleep((began.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE)).await;

@@ -21,6 +21,7 @@ enum Mode {
 
 thread_local! {
     static MODE: Cell<Mode> = const { Cell::new(Mode::Unspecified) };
+    static FILLS_CACHE: Cell<bool> = const { Cell::new(true) };
     static CAN_BLOCK_IN_PLACE: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -31,6 +32,23 @@ impl Drop for Restore {
     fn drop(&mut self) {
         MODE.set(self.0);
     }
+}
+
+/// Runs `read` so that the log rows which it looks up stay out of the block cache.
+pub(crate) fn uncached<T>(read: impl FnOnce() -> T) -> T {
+    struct Refill;
+    impl Drop for Refill {
+        fn drop(&mut self) {
+            FILLS_CACHE.set(true);
+        }
+    }
+    FILLS_CACHE.set(false);
+    let _refill = Refill;
+    read()
+}
+
+pub(crate) fn fills_cache() -> bool {
+    FILLS_CACHE.get()
 }
 
 /// Runs `read` in memory-only mode; `None` on a cache miss.

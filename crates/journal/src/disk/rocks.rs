@@ -320,7 +320,11 @@ impl Disk for RocksDisk {
         }
         blocking::note_device_read();
         let table = self.table(Table::Log)?;
-        let values = self.db.batched_multi_get_cf(table, keys, true);
+        let mut options = ReadOptions::default();
+        options.fill_cache(blocking::fills_cache());
+        let values = self
+            .db
+            .batched_multi_get_cf_opt(table, keys, true, &options);
         let copy = |value: Result<Option<rocksdb::DBPinnableSlice<'_>>, _>| {
             let value = value.map_err(|error| self.read_error(Table::Log, error))?;
             Ok(value.map(|value| Bytes::copy_from_slice(&value)))

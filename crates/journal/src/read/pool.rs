@@ -65,6 +65,16 @@ impl Journal {
         self.offload(&self.0.pool.general, read).await
     }
 
+    /// [`Journal::read_blocking`] for records that nobody has asked for. In the block cache they would evict the index,
+    /// and hide later damage of their files from the scrub.
+    pub async fn read_uncached<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        self.read_blocking(move |journal| blocking::uncached(|| read(journal)))
+            .await
+    }
+
     /// [`Journal::read_log`] for Raft's async code. It has its own thread limit, so it never waits for other reads.
     pub async fn fetch_log(
         &self,
