@@ -3,13 +3,6 @@
 //! Each seed runs in a process of its own, on one thread with simulated time, and replays exactly.
 //! See `tests/README.md`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "a test fails by panicking, and a seed is replayed by reading what it prints"
-)]
-
 mod checks;
 mod clients;
 mod connection;

@@ -77,7 +77,7 @@ pub struct Delivery {
     /// The reply to send if the target accepts. Timers have no replies, so a cron timer stores its [schedule](cron)
     /// here.
     pub done: Option<Reply>,
-    /// The reply if the target rejects, or the [mark](Reply::none) of a rejection that is normal.
+    /// The reply if the target rejects, or the mark `Reply::none` of a rejection that is normal.
     pub rejected: Option<Reply>,
     /// The condition of a scheduled command.
     pub precondition: Precondition,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a reader gets only a state that it would have folded itself. So a state has a *lineage*, which says where
 //! its fold began. A view goes on from the state that it has stored, which earlier code may have computed; all other
-//! readers take [`VERIFIED`] states alone. Checks, such as the refresh of snapshots, fold for themselves.
+//! readers take `VERIFIED` states alone. Checks, such as the refresh of snapshots, fold for themselves.
 
 use std::cmp::Reverse;
 use std::hash::{BuildHasher as _, RandomState};

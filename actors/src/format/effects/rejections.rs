@@ -10,7 +10,7 @@ use super::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Update};
 use crate::format::erasure::{ERASE_COMMAND, ERASED_CODE};
 use crate::format::record::Record;
 
-/// The data format that has [`Update::Rejected`] and [`Reply::none`].
+/// The data format that has [`Update::Rejected`] and `Reply::none`.
 pub const FORMAT: u32 = 7;
 
 /// The rejection code for an effect that an operator abandons.
