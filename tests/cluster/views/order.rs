@@ -19,7 +19,9 @@ fn a_view_that_is_being_read_gets_consecutive_commands_in_their_order() {
     let cluster = Cluster::started_with(directory.path(), load::patient);
     deploy(&cluster, "bills", "");
     let columns = "{id: 'text', last: 'integer', count: 'integer'}";
-    let view = format!("{{key: 'id', columns: {columns}, on: {{bill: {{{IN_TURN}}}}}}}");
+    let view = format!(
+        "{{key: 'id', keepsErased: true, columns: {columns}, on: {{bill: {{{IN_TURN}}}}}}}"
+    );
     let put = Request::new("PUT", "/v1/modules/turns").header("Content-Type", "text/javascript");
     cluster.store_at(
         1,
