@@ -39,11 +39,13 @@ async fn a_live_list_runs_beside_those_of_another_view_that_never_end(world: Wor
         views.list(view, &[], &world.now()).await.unwrap();
     }
     let slow = [("limit", "9"), ("owner", "ada")].map(|(it, value)| list("accounts", it, value));
-    let runs = slow.iter().cycle().take(10);
-    let mut runs = Vec::from_iter(runs.map(|it| Box::pin(views.run_live(it, TIMEOUT))));
-    // A query that is polled only once keeps its permits.
-    runs.retain_mut(|run| run.now_or_never().is_none());
-    assert!(runs.len() > 4);
+    // A query that is polled only once keeps its permits, unless the store is so quick that it ends in that poll.
+    let start = |query| {
+        let mut run = Box::pin(views.run_live(query, TIMEOUT));
+        (&mut run).now_or_never().is_none().then_some(run)
+    };
+    let runs = Vec::from_iter(slow.iter().cycle().take(10_000).filter_map(start).take(10));
+    assert_eq!(runs.len(), 10);
     let quick = list("maintenance_jobs", "limit", "1");
     let result = tokio::time::timeout(TIMEOUT, Box::pin(views.run_live(&quick, TIMEOUT))).await;
     assert!(matches!(result, Ok(Ok(Some(_)))), "{result:?}");
