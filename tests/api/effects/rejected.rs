@@ -198,8 +198,12 @@ fn a_retry_fails_if_an_effect_is_parked_again() {
     for request in [deploy.body(broken), command("script", "a", "Run", &effects)] {
         harness::client::expect_success(&mut fixture.node.client(), &request);
     }
-    parked(&fixture, 1);
     for which in ["script:a:1:0", "--all"] {
-        effects_cli(&fixture, &["retry", which]).fails(1, "out of ink");
+        // A retry waits only two seconds for its outcome.
+        let ran = wait::until("a retry sees its failure", SOON, || {
+            parked(&fixture, 1);
+            Some(effects_cli(&fixture, &["retry", which])).filter(|it| it.code != Some(0))
+        });
+        ran.fails(1, "out of ink");
     }
 }

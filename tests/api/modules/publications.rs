@@ -185,11 +185,12 @@ fn waiting_messages_are_mapped_by_the_code_that_is_deployed_when_they_are_sent()
         ))
     };
     site.ok(&subscribe("worker", "tally_feed"));
-    for (id, amount) in [("a", 1), ("b", 2), ("a", 3), ("c", 4)] {
-        site.add(&format!("tally/{id}"), amount);
-    }
+    site.add("tally/a", 1);
     let leased = action("pull?wait=9s&limit=1");
     assert_eq!(each(&leased["events"], "data"), json!([{"amount": 1}]));
+    for (id, amount) in [("b", 2), ("a", 3), ("c", 4)] {
+        site.add(&format!("tally/{id}"), amount);
+    }
     site.wait_for("/v1/subscriptions/worker", "/lag/events", json!(4));
 
     let tenfold = "feed.on.tally.Added = ({amount}) => amount === 4 ? null : {type: 'added', data: {amount: 10 * amount}};";
@@ -207,4 +208,34 @@ fn waiting_messages_are_mapped_by_the_code_that_is_deployed_when_they_are_sent()
     );
     amounts.sort_unstable();
     assert_eq!(amounts, [20, 30, 50].map(Some));
+}
+
+#[test]
+fn the_messages_of_a_running_retry_are_mapped_again_after_a_deployment() {
+    let site = serving(&[]);
+    let deploy = |factor: i64| {
+        let mapping = format!(
+            "feed.on.tally.Added = ({{amount}}) => ({{type: {factor} ? 'added' : 'unknown', data: {{amount: {factor} * amount}}}});"
+        );
+        site.deploy("tally", &tally("tally", &mapping));
+    };
+    deploy(0);
+    site.ok(&subscribe("worker", "tally_feed"));
+    for amount in [1, 2, 3] {
+        site.add("tally/a", amount);
+    }
+    site.wait_for("/v1/subscriptions/worker", "/parked", json!(1));
+
+    deploy(10);
+    let pull = post("/v1/subscriptions/worker/pull?wait=9s&limit=1", json!({}));
+    let leased = site.ok(&pull);
+    assert_eq!(each(&leased["events"], "data"), json!([{"amount": 10}]));
+    deploy(100);
+    let token = json!({"ack_token": leased["ack_token"]});
+    site.ok(&post("/v1/subscriptions/worker/ack", token));
+    assert_eq!(
+        each(&site.pull("worker", 2), "data"),
+        json!([{"amount": 200}, {"amount": 300}])
+    );
+    site.wait_for("/v1/subscriptions/worker", "/parked", json!(0));
 }

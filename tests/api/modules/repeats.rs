@@ -90,7 +90,7 @@ fn the_sample_finds_what_the_first_repeats_miss() {
           return ++calls > 10 ? [{type: 'Added', data: {amount: 1}}] : [];
         }};";
     let site = with_one_engine(late);
-    let failed = harness::wait::until("a repeat differs", 5 * super::SOON, || {
+    let failed = harness::wait::until_closely("a repeat differs", 5 * super::SOON, || {
         Some(site.answer(&command("tally/a", "Work", json!({})))).filter(|it| it.status == 500)
     });
     assert_refused(&failed, 500, "module-failed", "freshly loaded module");

@@ -128,6 +128,8 @@ fn a_share_that_returns_releases_no_source_before_its_successor_has_named_itself
     // The successor is between two attempts when the share returns.
     standby.cluster.node(1).freeze();
     let folder = source.store().join("timeline-0");
+    // A report that was in flight may have created the folder again. A share that returns hides that.
+    drop(fs::remove_dir_all(&folder));
     fs::rename(source.directory().join("deleted"), folder).unwrap();
     source.status_when(|it| it["standbys"][0].is_object());
     source.cluster.node(1).let_run(Duration::from_secs(2));

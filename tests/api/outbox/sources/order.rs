@@ -105,16 +105,25 @@ fn an_early_message_holds_nothing_back_and_is_retried_after_a_new_event() {
         return;
     };
     let site = reading(&(bus.source("plain") + "retry_for_s = 1\n"));
-    bus.send([plain("late", 1), plain("later", 1), plain("late", 2)]);
-    site.wait_parked(&["0-1", "0-2", "0-3"]);
+    bus.send([
+        plain("late", 1),
+        plain("later", 1),
+        plain("late", 2),
+        plain("last", 1),
+    ]);
+    site.wait_parked(&["0-1", "0-2", "0-3", "0-4"]);
     site.ok(&client::open("later"));
     site.wait_deposits("later", [1]);
-    site.store_progress();
+    // A start retries all early messages, and the opening must not fall between two of those attempts.
+    site.act("pause");
 
     let site = site.serving();
     site.ok(&client::open("late"));
-    site.wait_source(|it| it["parked"] == 0);
+    site.act("resume");
     site.wait_deposits("late", [1, 2]);
+    site.ok(&client::open("last"));
+    site.wait_deposits("last", [1]);
+    site.wait_source(|it| it["parked"] == 0);
 }
 
 #[test]
