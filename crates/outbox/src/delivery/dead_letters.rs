@@ -188,6 +188,15 @@ impl DeadLetters {
         true
     }
 
+    /// Has each retry read its waiting messages again, if an earlier module revision has mapped them.
+    pub(super) fn restart_outdated(&mut self, window: &mut Window) {
+        for (stream, letter) in &mut self.letters {
+            if window.replays_outdated(stream) && window.withdraw(stream) {
+                (letter.read_to, letter.has_caught_up) = (None, false);
+            }
+        }
+    }
+
     /// If the aggregate has a dead letter, moves its resume point past `message`, which the consumer accepted.
     pub(super) fn acknowledge(&mut self, message: &Message) {
         if let Some(letter) = self.letters.get_mut(&message.stream) {

@@ -193,6 +193,13 @@ impl Window {
             .is_some_and(|stream_queue| stream_queue.replayed > 0)
     }
 
+    /// Whether the stream's next message is from a dead letter's retry, and an earlier revision has mapped it.
+    pub(super) fn replays_outdated(&self, stream: &StreamName) -> bool {
+        let stream_queue = self.stream_queues.get(stream).filter(|it| it.replayed > 0);
+        let next = stream_queue.and_then(|it| it.messages.front());
+        next.is_some_and(|it| it.revision < self.revision)
+    }
+
     /// Whether an aggregate's next record can be queued in memory. If not, it belongs in the aggregate's backlog.
     pub(super) fn accepts(&self, stream: &StreamName) -> bool {
         self.stream_queues.get(stream).is_none_or(|stream_queue| {

@@ -204,6 +204,7 @@ impl<'a> Worker<'a> {
         let revision = self.deps.context.model.revisions().number();
         if self.is_module_publication() {
             self.window.require_revision(revision);
+            self.letters.restart_outdated(&mut self.window);
         }
         revision
     }
