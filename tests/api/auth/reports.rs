@@ -286,6 +286,19 @@ fn csv_has_a_form_for_spreadsheets_and_an_exact_one() {
 }
 
 #[test]
+fn a_lone_node_shows_every_acknowledged_write_if_no_lag_is_allowed() {
+    let site = Secured::new();
+    let http = &mut site.node.client();
+    deploy(http);
+    for cents in 1..=200 {
+        put(http, &json!([["a", "b", "ann", cents]]));
+        let read = edges("root", "/a").header("Phalanx-Max-Lag", "0s");
+        let row = client::expect_success(http, &read).json();
+        assert_eq!(row["cents"], cents, "{row}");
+    }
+}
+
+#[test]
 fn a_bound_on_the_lag_refuses_old_rows_and_those_with_dead_letters() {
     let site = Secured::new();
     let http = &mut site.node.client();

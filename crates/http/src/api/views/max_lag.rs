@@ -58,10 +58,10 @@ impl MaxLag {
     }
 
     /// Guards against undetected lag: a node that is cut off from the cluster reports no lag until it notices, which
-    /// can take `isolation_delay`. If the allowed lag is shorter than that, this adds each leader's committed position
-    /// to the request's `after`, so that the query has to wait for those positions.
+    /// can take `isolation_delay`. Even a lone node replies to a command before its views hear of it. So unless the
+    /// allowed lag is longer, this adds each leader's committed position to the request's `after`, and the query waits.
     pub(crate) async fn confirm(&mut self, app: &App, parts: &mut Parts) -> Result<(), Problem> {
-        if self.most >= app.router.isolation_delay() {
+        if self.most > app.router.isolation_delay() {
             return Ok(());
         }
         let (fresh, ..) = freshness(app, parts)?;
