@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::http::Request;
+use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::{temp_dir, wait};
 use phalanx::prelude::*;
@@ -134,6 +134,29 @@ fn the_programs_own_client_may_set_a_hidden_field_but_not_break_a_range() {
     node.block_on(client.send::<Lot>("a", bid(99))).unwrap();
     let events = node.get("/v1/aggregates/lot/a/events").send().json();
     assert_eq!(events[0]["data"], json!({"is_admin": true}));
+}
+
+#[test]
+fn a_modules_effect_may_not_break_a_range() {
+    let node = TestNode::start(auction());
+    let source = "export default {api: 3, aggregates: {bidder: {
+        initial: {},
+        commands: {Offer: {schema: {type: 'object'}, decide: (_, data) => [{type: 'Offered', data}]}},
+        events: {Offered: {schema: {type: 'object'}, evolve: state => state,
+            effects: (_, body) => [{send: 'lot', id: 'a', command: 'Bid', body}]}},
+    }}};";
+    let mut http = Client::new(node.url().trim_start_matches("http://").parse().unwrap());
+    let deployment = Request::new("PUT", "/v1/modules/bidders").body(source);
+    let deployed = http.send_once(&deployment.header("Content-Type", "text/javascript"));
+    assert_eq!(deployed.status, 201, "{}", deployed.text());
+    let offer = |cents: u32| {
+        let body = json!({"cents": cents, "is_admin": true});
+        node.command("bidder", "b", "Offer", body).send()
+    };
+    let refused = offer(100).json();
+    let detail = refused["detail"].to_string();
+    assert!(detail.contains("`Bid` for `lot` at /cents"), "{refused}");
+    assert_eq!(offer(99).json()["sequence_number"], 1);
 }
 
 #[test]

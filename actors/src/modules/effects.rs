@@ -310,6 +310,8 @@ pub(crate) fn check_targets(
             checked.map_err(|it| explain(command(name, kind), it))?;
         }
         if let Some(maker) = maker {
+            let checked = types.check_constraints(kind, name, body.as_bytes());
+            checked.map_err(|it| explain(command(name, kind), it))?;
             let checked = maker.check_made(types, kind, &delivery.command);
             checked.map_err(|error| match error {
                 ScriptError::Failed { detail, .. } => failure(&EffectError::Module(detail)),

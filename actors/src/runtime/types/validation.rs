@@ -12,6 +12,7 @@ use self::fields::Fields;
 use super::{TypeRegistry, variants};
 use crate::api::aggregate::Aggregate;
 use crate::api::constraints::validator::Validator;
+use crate::api::request::Failure;
 use crate::api::transaction::Transaction;
 use crate::format::shape::trace;
 use crate::format::variant::{self, Mismatch, brief};
@@ -63,6 +64,17 @@ impl TypeRegistry {
         self.transactions
             .values()
             .try_for_each(|known| known.validate())
+    }
+
+    /// Checks a body that code has made against the schema of a Rust command. Any other command passes.
+    pub(crate) fn check_constraints(
+        &self,
+        aggregate_type: &str,
+        command: &str,
+        body: &[u8],
+    ) -> Result<(), Failure> {
+        let known = self.erased(aggregate_type);
+        known.map_or(Ok(()), |it| it.check_schema(command, body, Sender::Program))
     }
 
     /// Whether a command that the program has built is valid, but has a field that clients may not send. It must then be
