@@ -16,6 +16,7 @@ use super::fold::{self, Bound, CHUNK, LoadError, Replayed};
 use super::history::Compared;
 use super::ports::{self, Journal};
 use super::rules::{DynEvent, DynState, RuleError, Rules};
+use crate::api::evolution::Upcast;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{EventView, Failure, FailureKind, StateView};
 use crate::format::record::{Record, RecordView};
@@ -232,7 +233,8 @@ pub(crate) async fn between(
             }
         };
         let name = |records: &[Record], range: RangeInclusive<u64>| {
-            each_event(rules, records, &range, &mut list).map_err(|it| it.into_failure(stream))
+            let listed = each_event(|it| rules.decode_all(it), records, &range, &mut list);
+            listed.map_err(|it| it.into_failure(stream))
         };
         walk(rules, journal, shard, stream, &mut folded, reached, name).await?;
     }
@@ -296,14 +298,14 @@ pub(crate) fn overlapping<'a>(records: &'a [Record], range: &RangeInclusive<u64>
 
 /// Calls `visit` with each event that the stored events in `range` upcast to: usually one for each sequence number,
 /// possibly several or none. `visit` may panic.
-pub(super) fn each_event(
-    rules: &dyn Rules,
+pub(super) fn each_event<E>(
+    decode: impl Fn(&RecordView<'_>) -> Result<Vec<Upcast<E>>, RuleError>,
     records: &[Record],
     range: &RangeInclusive<u64>,
-    visit: &mut dyn FnMut(u64, &DynEvent),
+    mut visit: impl FnMut(u64, &E),
 ) -> Result<(), LoadError> {
     for record in overlapping(records, range) {
-        let events = fold::guarded_rules(|| rules.decode_all(&RecordView::open(&record.bytes)?));
+        let events = fold::guarded_rules(|| decode(&RecordView::open(&record.bytes)?));
         let events = events.map_err(|error| LoadError::of_code(record.first_sequence, error))?;
         let numbered = (record.first_sequence..).zip(events);
         for (sequence, upcast) in numbered.filter(|(at, _)| range.contains(at)) {

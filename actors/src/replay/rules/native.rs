@@ -124,9 +124,10 @@ impl<A: Aggregate> Rules for Native<A> {
         reconsiders: bool,
     ) -> Result<(), LoadError> {
         let state = state.get_mut();
-        compare::each_event(self, records, &range, &mut |_, event| match reconsiders {
-            true => Self::evolve_reconsidered(state, event.get()),
-            false => A::evolve(state, event.get()),
+        let decode = |view: &RecordView<'_>| decode_each(view, |it| Ok(self.schema.read(it)?));
+        compare::each_event(decode, records, &range, |_, event| match reconsiders {
+            true => Self::evolve_reconsidered(state, event),
+            false => A::evolve(state, event),
         })
     }
 
