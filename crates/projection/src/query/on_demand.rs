@@ -10,7 +10,7 @@ use phalanx_actors::projection::{
     Halt, Key, Loaded, ProjectionDefinition, Value, Workspace, owner_of,
 };
 use phalanx_actors::replay::ports::Streams;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::json::Layout;
@@ -33,6 +33,8 @@ pub(crate) struct OnDemand {
     ends: watch::Sender<Option<Vec<u64>>>,
     streams: Arc<dyn Streams>,
     workers: Workers,
+    /// Leaves workers, and so engines, for views and commands.
+    share: Arc<Semaphore>,
 }
 
 impl OnDemand {
@@ -42,6 +44,7 @@ impl OnDemand {
             epoch: AtomicU64::new(rand::random()),
             ends: watch::Sender::new(Some(Vec::new())),
             streams,
+            share: workers.share(),
             workers,
         }
     }
@@ -116,7 +119,12 @@ impl OnDemand {
 
     /// Runs `job` for one time slice. If an event fails, advances the job past it and also returns the error message.
     async fn run(&self, job: Job) -> Result<(Job, Option<String>), ViewError> {
-        let (mut job, slice) = self.workers.turn(None, false).await.run(job).await;
+        let (mut job, slice) = self
+            .workers
+            .turn(Some(&self.share), false)
+            .await
+            .run(job)
+            .await;
         match slice.halt {
             None => {}
             Some(Halt::Wants(keys)) => {
