@@ -51,7 +51,8 @@ fn sizes(settings: &mut Settings) -> [Size<'_>; 11] {
         ("actors.fold_cache_bytes", &mut actors.fold_cache_bytes, 1, MIB),
         // Weight 2: the limit applies separately to request bodies and to states being sent.
         ("actors.max_in_flight_bytes", &mut actors.max_in_flight_bytes, 2, least_bodies),
-        ("http.max_buffered_bytes", &mut http.max_buffered_bytes, 1, least_bodies),
+        // Weight 2: the limit applies separately to partial bodies and to large answers.
+        ("http.max_buffered_bytes", &mut http.max_buffered_bytes, 2, least_bodies),
         ("journal.block_cache_bytes", &mut journal.block_cache_bytes, 1, 4 * MIB),
         // The weight is 3, because up to three write buffers of each kind can be in memory at once.
         ("journal.write_buffer_bytes", &mut journal.write_buffer_bytes, 3, 2 * MIB),
