@@ -40,7 +40,7 @@ pub(super) struct DeployFlags {
     /// `present`, `unique`, `internal` or an inbox's `id`
     #[arg(long)]
     accept_loss: bool,
-    /// Do not rebuild views whose code has changed
+    /// Do not rebuild views whose code has changed, except views of a state
     #[arg(long)]
     keep_rows: bool,
     /// Accept that stored events replay to different states, and fold them all again

@@ -51,7 +51,7 @@ const OPTIONS: [(&str, &str); 4] = [
     ),
     (
         "keep_rows",
-        "Does not rebuild views whose code has changed.",
+        "Does not rebuild views whose code has changed, except views of a state.",
     ),
     (
         "refold",
