@@ -333,9 +333,7 @@ impl ErasedType {
                 None => Box::new(states::before(&*self.rules, journal, shard, record).await?),
             };
             let states = states::after_each(&*self.rules, journal.folds(), &mut folded, record)?;
-            if !folded.is_unverified {
-                *cache = Some(folded);
-            }
+            *cache = Some(folded);
             Ok(states)
         })
     }
