@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_actors::Aggregate;
 use phalanx_actors::format::finite;
-use phalanx_actors::format::variant::{parse_variant, skipped, variant_fields, variant_name};
+use phalanx_actors::format::variant::{exact, skipped, variant_fields, variant_name};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer, EventView, Precondition};
 use phalanx_cluster::effects::outcome::Settlement;
@@ -145,7 +145,7 @@ where
     let name = name.ok_or_else(|| Error::internal(UNSENDABLE, &"it is not an enum"))?;
     let body = finite::check(command).and_then(|()| variant_fields(command, name));
     let body = body.map_err(|error| Error::internal(UNSENDABLE, &error))?;
-    if let Ok(copy) = parse_variant(name, body.get().as_bytes()) {
+    if let Ok(copy) = exact::parse_variant(name, body.get().as_bytes()) {
         skipped::check_copy(command, &copy).map_err(|error| Error::internal(UNSENDABLE, &error))?;
     }
     Ok((name, Bytes::copy_from_slice(body.get().as_bytes())))
@@ -207,7 +207,7 @@ pub(super) fn decode_rejection<R: DeserializeOwned>(forms: &[Value]) -> Option<R
 pub(super) fn decode_event<A: Aggregate>(event: &EventView) -> Result<A::Event, Error> {
     let missing = || Error::unreadable_events(&"the stored reply has no data");
     let data = event.data.as_ref().ok_or_else(missing)?;
-    parse_variant(&event.event_type, data.get().as_bytes())
+    exact::parse_variant(&event.event_type, data.get().as_bytes())
         .map_err(|mismatch| Error::unreadable_events(&mismatch.detail))
 }
 

@@ -4,6 +4,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 
 use phalanx_actors::Aggregate;
+use phalanx_actors::format::variant::exact;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::StateView;
 use phalanx_http::Code;
@@ -77,7 +78,7 @@ impl<'a, A: Aggregate> ReadState<'a, A> {
     /// When there is no such aggregate, the read has no justification or exceeds its rate limit, or no leader answers.
     pub async fn versioned(self) -> Result<(A::State, u64), Error> {
         let view = self.read.fetch().await?;
-        let state = serde_json::from_str(view.state.get())
+        let state = exact::from_json(view.state.get())
             .map_err(|error| Error::internal("the state cannot be deserialized", &error))?;
         Ok((state, view.sequence_number))
     }

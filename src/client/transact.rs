@@ -6,7 +6,7 @@ use std::pin::Pin;
 use axum::response::{IntoResponse, Response};
 use phalanx_actors::Aggregate;
 use phalanx_actors::format::finite;
-use phalanx_actors::format::variant::{parse_object, skipped};
+use phalanx_actors::format::variant::{exact, skipped};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
@@ -34,7 +34,7 @@ fn encode<T: Transaction + Serialize>(transaction: &T) -> Result<Vec<u8>, Error>
     const UNSENDABLE: &str = "the transaction cannot be serialized as JSON";
     let body = finite::check(transaction).and_then(|()| serde_json::to_vec(transaction));
     let body = body.map_err(|error| Error::internal(UNSENDABLE, &error))?;
-    if let Ok(copy) = parse_object(&body) {
+    if let Ok(copy) = exact::parse_object(&body) {
         skipped::check_copy(transaction, &copy)
             .map_err(|error| Error::internal(UNSENDABLE, &error))?;
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use phalanx_actors::format::variant::exact;
 use phalanx_http::Code;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -247,7 +248,7 @@ impl<'a> ViewQuery<'a> {
             });
         }
         let body = self.fetch(None).await?;
-        serde_json::from_slice(&body).map_err(row_decode_error)
+        exact::from_json(&body).map_err(row_decode_error)
     }
 
     /// Reads the row with this key, if there is one. Of the query's options, use only `after` and `wait` with this.
@@ -270,8 +271,7 @@ impl<'a> ViewQuery<'a> {
             Err(error) if error.is(Code::RowNotFound) => return Ok(None),
             body => body?,
         };
-        let mut row: Map<String, Value> =
-            serde_json::from_slice(&body).map_err(row_decode_error)?;
+        let mut row: Map<String, Value> = exact::from_json(&body).map_err(row_decode_error)?;
         row.remove("lag");
         Ok(Some(Value::Object(row)))
     }

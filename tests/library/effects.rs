@@ -2,6 +2,7 @@
 
 mod calls;
 mod deployment;
+mod digits;
 mod floats;
 mod parked;
 mod rejected;

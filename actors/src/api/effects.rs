@@ -464,7 +464,7 @@ fn checked<A: Aggregate>(command: JsonCommand, fill: Fill) -> Result<Reply, Effe
 }
 
 pub(crate) fn parse<T: Aggregate>(command: &JsonCommand) -> Result<T::Command, EffectError> {
-    exact::parse_command(&command.name, command.body.as_bytes())
+    exact::parse_variant(&command.name, command.body.as_bytes())
         .map_err(|mismatch| unreadable::<T>(format!("`{}`: {}", command.name, mismatch.detail)))
 }
 

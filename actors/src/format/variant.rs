@@ -4,7 +4,7 @@
 //! Because serde provides all of this, domain types can be plain enums without a Phalanx macro.
 
 mod aliases;
-pub(crate) mod exact;
+pub mod exact;
 pub(crate) mod json_text;
 mod nulls;
 pub mod skipped;
@@ -169,14 +169,6 @@ pub struct Mismatch {
     pub pointer: String,
     /// What is wrong there.
     pub detail: String,
-}
-
-/// Reads `body`, a JSON object, as the fields of the variant `name`.
-///
-/// # Errors
-/// [`Mismatch`] when the body is not JSON, not an object, or does not fit.
-pub fn parse_variant<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T, Mismatch> {
-    leniently(body, |text| parse_variant_text(name, text))
 }
 
 /// Converts a body to UTF-8 according to its byte order mark, if it has one, and removes the mark.
@@ -506,6 +498,7 @@ impl Serializer for NameFinder {
 
 #[cfg(test)]
 mod tests {
+    use super::exact::parse_variant;
     use super::*;
     use serde::{Deserialize, Serialize};
 

@@ -186,7 +186,7 @@ impl InboxDefinition {
             mapping: Mapping::Typed {
                 event_types,
                 map: |attributes, data, commands| {
-                    let event = variant::parse_variant(&attributes.event_type, data)?;
+                    let event = variant::exact::parse_variant(&attributes.event_type, data)?;
                     I::map(event, attributes, commands);
                     Ok(())
                 },
@@ -209,7 +209,7 @@ impl InboxDefinition {
             has_decode: I::DECODE.is_some(),
             mapping: Mapping::Json(
                 |body, headers, commands| {
-                    let body = variant::parse_object(body)?;
+                    let body = variant::exact::parse_object(body)?;
                     Ok(map_body::<I>(body, headers, commands))
                 },
                 |record, headers, commands| {

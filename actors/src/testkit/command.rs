@@ -15,7 +15,7 @@ use crate::format::variant::exact;
 #[track_caller]
 pub fn command<A: Aggregate>(name: &str, body: &str) -> Result<A::Command, Failure> {
     super::registered::<A>().check_command(A::TYPE, name, body.as_bytes(), false)?;
-    let command = exact::parse_command(name, body.as_bytes());
+    let command = exact::parse_variant(name, body.as_bytes());
     Ok(command.unwrap_or_else(|mismatch| {
         panic!(
             "the command failed to parse a second time: {}",

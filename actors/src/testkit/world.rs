@@ -30,6 +30,7 @@ use crate::api::effects::claims::Claim;
 use crate::api::effects::{Effects, Reactor};
 use crate::api::names::StreamName;
 use crate::format::effects::Delivery;
+use crate::format::variant::exact;
 
 /// Starts a test of several aggregates, at the Unix epoch. Claims are built in.
 ///
@@ -173,7 +174,7 @@ impl World {
         mut self,
         mut handler: impl FnMut(C) -> Result<C::Output, CallError> + 'static,
     ) -> Self {
-        let stub = move |input: &str| match serde_json::from_str::<C>(input) {
+        let stub = move |input: &str| match exact::from_json::<C>(input) {
             Ok(call) => Returned::of::<C>(handler(call)),
             Err(error) => panic!("the input of `{}` does not parse: {error}", C::NAME),
         };

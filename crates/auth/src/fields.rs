@@ -193,7 +193,7 @@ mod tests {
                 1 => marked.into_bytes(),
                 _ => marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             };
-            if let Ok(Command::Pay(payment)) = variant::parse_variant::<Command>("Pay", &body) {
+            if let Ok(Command::Pay(payment)) = variant::exact::parse_variant::<Command>("Pay", &body) {
                 let is_aliased = members.iter().any(|member| member.contains("source"));
                 prop_assert_eq!(read(&body, "from"), payment.from.filter(|_| !is_aliased));
                 let cents = (payment.cents != 0).then(|| payment.cents.to_string());

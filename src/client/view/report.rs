@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use phalanx_actors::format::variant::exact;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -181,7 +182,7 @@ impl ViewQuery<'_> {
         for (parameter, value) in grouping.0 {
             query = query.set(parameter, &value);
         }
-        serde_json::from_slice(&query.fetch(None).await?).map_err(row_decode_error)
+        exact::from_json(&query.fetch(None).await?).map_err(row_decode_error)
     }
 
     /// Traverses a graph from the node `from`, for up to `depth` hops (1 to 32). Each matching row is an edge from
@@ -200,6 +201,6 @@ impl ViewQuery<'_> {
             .set("walk[edge]", &edge.join(","))
             .set("walk[from]", &from)
             .set("walk[depth]", &depth);
-        serde_json::from_slice(&query.fetch(None).await?).map_err(row_decode_error)
+        exact::from_json(&query.fetch(None).await?).map_err(row_decode_error)
     }
 }

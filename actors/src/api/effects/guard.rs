@@ -11,6 +11,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::names::StreamName;
 use crate::format::effects::{Delivery, JsonCommand};
 use crate::format::lasting::Refusal;
+use crate::format::variant::exact;
 
 /// The most aggregates that a guard may read for one command.
 const MAX_STATES: usize = 16;
@@ -55,7 +56,7 @@ impl Guard<'_> {
         let failed = |reason: String| GuardError(Stop::Failed(reason));
         let stream = StreamName::new(T::TYPE, id).map_err(|error| failed(error.to_string()))?;
         match self.states.get(&stream) {
-            Some(Some(json)) => serde_json::from_str(json.get())
+            Some(Some(json)) => exact::from_json(json.get())
                 .map_err(|error| failed(format!("the state of {stream} does not parse: {error}"))),
             Some(None) => Ok(T::State::default()),
             None if self.states.len() < MAX_STATES => Err(GuardError(Stop::Read(stream))),

@@ -84,7 +84,7 @@ pub(crate) fn json_transaction<T: Transaction + Serialize>(
     };
     finite::check(transaction).map_err(|it| unreadable(it.to_string()))?;
     let body = serde_json::to_string(transaction).map_err(|it| unreadable(it.to_string()))?;
-    let copy = variant::parse_object(body.as_bytes()).map_err(|it| unreadable(it.detail))?;
+    let copy = variant::exact::parse_object(body.as_bytes()).map_err(|it| unreadable(it.detail))?;
     skipped::check_copy(transaction, &copy).map_err(|it| unreadable(it.to_string()))?;
     Ok(JsonCommand {
         name: command_name(T::NAME),

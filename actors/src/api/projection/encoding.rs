@@ -12,6 +12,7 @@ use super::HandlerError;
 use super::extras::ColumnKind;
 use super::row::{Row, Value, unexpected};
 use crate::format::finite;
+use crate::format::variant::exact;
 
 impl Value {
     /// The value of a [list](super::Table::list) column.
@@ -70,7 +71,7 @@ impl Row {
     /// # Errors
     /// The column is missing or holds no JSON of this type.
     pub fn json<T: DeserializeOwned>(&self, column: &str) -> Result<T, HandlerError> {
-        serde_json::from_str(self.text(column)?).map_err(|error| {
+        exact::from_json(self.text(column)?).map_err(|error| {
             HandlerError::refused(format!(
                 "column `{column}` holds JSON that does not match the requested type: {error}"
             ))

@@ -1,7 +1,7 @@
-//! Parses commands and transactions so that their floats keep every digit.
+//! Parses JSON into the types of users, so that their floats keep every digit.
 //!
 //! `serde_json` may round a long float's last digit. Its feature `float_roundtrip` must stay off, because the stored
-//! hashes of modules' states depend on that rounding. So a body with such a float is parsed a second time.
+//! hashes of modules' states depend on that rounding. So a text with such a float is parsed a second time.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,11 @@ use serde_json::{Value, json};
 
 use super::{Mismatch, json_text, leniently, parse_object_text, parse_variant_text};
 
-/// Like [`parse_variant`](super::parse_variant).
-pub(crate) fn parse_command<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T, Mismatch> {
+/// Reads `body`, a JSON object, as the fields of the variant `name`.
+///
+/// # Errors
+/// [`Mismatch`] when the body is not JSON, not an object, or does not fit.
+pub fn parse_variant<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T, Mismatch> {
     leniently(body, |text| {
         let rounded = parse_variant_text(name, text)?;
         let exact = corrected(text).and_then(|it| T::deserialize(json!({name: it})).ok());
@@ -20,13 +23,26 @@ pub(crate) fn parse_command<T: DeserializeOwned>(name: &str, body: &[u8]) -> Res
     })
 }
 
-/// Like [`parse_object`](super::parse_object).
-pub(crate) fn parse_transaction<T: DeserializeOwned>(body: &[u8]) -> Result<T, Mismatch> {
-    leniently(body, |text| {
-        let rounded = parse_object_text(text)?;
-        let exact = corrected(text).and_then(|it| T::deserialize(it).ok());
-        Ok(exact.unwrap_or(rounded))
-    })
+/// Like [`super::parse_object`].
+///
+/// # Errors
+/// As that function.
+pub fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, Mismatch> {
+    leniently(body, |text| Ok(exact_or(parse_object_text(text)?, text)))
+}
+
+/// Like [`serde_json::from_slice`].
+///
+/// # Errors
+/// As that function.
+pub fn from_json<T: DeserializeOwned>(text: &(impl AsRef<[u8]> + ?Sized)) -> serde_json::Result<T> {
+    let text = text.as_ref();
+    Ok(exact_or(serde_json::from_slice(text)?, text))
+}
+
+fn exact_or<T: DeserializeOwned>(rounded: T, text: &[u8]) -> T {
+    let exact = corrected(text).and_then(|it| T::deserialize(it).ok());
+    exact.unwrap_or(rounded)
 }
 
 /// The JSON with exact floats, or `None` if `serde_json` reads them all right.

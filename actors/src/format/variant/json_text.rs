@@ -53,6 +53,9 @@ pub(super) fn has_misread_float(text: &[u8]) -> bool {
     let mut scanner = Scanner(text);
     let tokens = std::iter::from_fn(|| scanner.token());
     let numbers = tokens.filter(|token| matches!(token, [b'-' | b'0'..=b'9', ..]));
+    // It reads the others with one division of two exact floats, which rounds correctly.
+    let numbers = numbers
+        .filter(|it| it.len() > f64::DIGITS as usize || it.contains(&b'e') || it.contains(&b'E'));
     let mut numbers = numbers.filter_map(|token| str::from_utf8(token).ok());
     numbers.any(|number| serde_json::from_str::<f64>(number).ok() != number.parse::<f64>().ok())
 }

@@ -98,7 +98,7 @@ pub(crate) fn parse_variant<A: Aggregate>(
 ) -> Result<A::Event, Failure> {
     let at = |rest: &str| format!("{pointer}{rest}");
     let read = fold::guarded(|| {
-        let read = variant::parse_variant::<A::Event>(name, data.get().as_bytes());
+        let read = variant::exact::parse_variant::<A::Event>(name, data.get().as_bytes());
         Ok(read.map(|event| {
             let unknown = unknown_field(&event, name, data);
             (event, unknown)
@@ -132,7 +132,7 @@ fn unknown_field<E: DeserializeOwned + PartialEq + Serialize>(
     // Externally tagged: `{"Name": {...}}`, or `"Name"` for an event without fields.
     let nothing = Value::Object(Map::new());
     let known = written.get(name).unwrap_or(&nothing);
-    let Ok(given) = serde_json::from_str::<Value>(data.get()) else {
+    let Ok(given) = variant::exact::from_json::<Value>(data.get()) else {
         // The event itself parsed, so the unreadable value is in an unknown field.
         return Some(String::new());
     };
@@ -143,7 +143,7 @@ fn unknown_field<E: DeserializeOwned + PartialEq + Serialize>(
         if let Some(field) = probe.pointer_mut(pointer) {
             *field = serde_json::json!([{"\0": [true]}]);
         }
-        let read = variant::parse_variant::<E>(name, probe.to_string().as_bytes());
+        let read = variant::exact::parse_variant::<E>(name, probe.to_string().as_bytes());
         read.is_ok_and(|read| read == *event)
     };
     let mut unwritten = Vec::new();

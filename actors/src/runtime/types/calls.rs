@@ -7,6 +7,7 @@ use super::TypeRegistry;
 use crate::api::effects::calls::{Attempt, Call, CallError, Returned, is_call_name};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::effects::{Delivery, Fill, Reply};
+use crate::format::variant::exact;
 use crate::modules::calls::ModuleCall;
 use crate::replay::ports::BoxFuture;
 
@@ -93,7 +94,7 @@ impl TypeRegistry {
             return Err(CallSetupError::Taken(C::NAME));
         }
         let run = move |input: &str, attempt: Attempt| -> BoxFuture<'static, Returned> {
-            let running = serde_json::from_str::<C>(input).map(|call| handler(call, attempt));
+            let running = exact::from_json::<C>(input).map(|call| handler(call, attempt));
             Box::pin(async move {
                 match running {
                     Ok(running) => Returned::of::<C>(running.await),

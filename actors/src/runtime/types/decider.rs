@@ -199,7 +199,7 @@ impl<A: Aggregate> Decider for Native<A> {
     }
 
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
-        let command: A::Command = fold::guarded(|| Ok(exact::parse_command(name, body)))
+        let command: A::Command = fold::guarded(|| Ok(exact::parse_variant(name, body)))
             .map_err(|reason| Failure::new(FailureKind::Internal, reason))?
             .map_err(malformed)?;
         Ok(Box::new(command))

@@ -394,7 +394,7 @@ impl TypeRegistry {
 }
 
 fn parse<T: Transaction>(body: &[u8], all: &mut Participants) -> Result<Decide, Mismatch> {
-    let transaction: T = variant::exact::parse_transaction(body)?;
+    let transaction: T = variant::exact::parse_object(body)?;
     transaction.participants(all);
     Ok(Box::new(move |tx: &mut Tx<'_>| {
         let decided = transaction.decide(tx);

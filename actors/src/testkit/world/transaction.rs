@@ -199,7 +199,7 @@ fn deliver<T: Transaction>(world: &mut World, cause: &Pending) -> Option<String>
     });
     let body = cause.delivery.command.body.as_bytes();
     let checked = schema.check(T::NAME, body, Sender::Program);
-    let transaction = match checked.and_then(|()| variant::exact::parse_transaction::<T>(body)) {
+    let transaction = match checked.and_then(|()| variant::exact::parse_object::<T>(body)) {
         Ok(transaction) => transaction,
         Err(mismatch) => panic!("`{}` is invalid: {}", T::NAME, mismatch.detail),
     };
