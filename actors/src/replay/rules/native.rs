@@ -124,7 +124,7 @@ impl<A: Aggregate> Rules for Native<A> {
         reconsiders: bool,
     ) -> Result<(), LoadError> {
         let state = state.get_mut();
-        let decode = |view: &RecordView<'_>| decode_each(view, |it| Ok(self.schema.read(it)?));
+        let decode = |view: &RecordView<'_>| decode_each(view, |it| self.schema.read(it));
         compare::each_event(decode, records, &range, |_, event| match reconsiders {
             true => Self::evolve_reconsidered(state, event),
             false => A::evolve(state, event),
