@@ -35,6 +35,8 @@ use phalanx_journal::Journal;
 
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
+/// How long a start waits for [`ShapeCheck::record_first`].
+const FIRST_RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 const WAITING: &str = "waiting to check this binary's event shapes (fields and types) against those recorded in \
     the cluster";
 
@@ -77,6 +79,8 @@ pub(super) struct ShapeCheck {
     file_error: Option<Arc<std::io::Error>>,
     /// Whether the replicated catalog must be checked.
     is_shared: bool,
+    /// Whether this is a node without peers that must record its first catalog in the log.
+    needs_first_record: bool,
     /// The catalog in use, once the node serves.
     serving: Mutex<Option<(Catalog, Installed)>>,
 }
@@ -105,7 +109,10 @@ impl ShapeCheck {
         check_none_forgotten(shapes, &cached, journal)?;
         let has_backup = !settings.backup.url.trim().is_empty();
         let is_new = journal.blank_check(settings.cluster.shards)();
+        let stream = stream();
+        let first = journal.peek_stream(stream.shard(settings.cluster.shards), &stream, 1, 1);
         let check = Self {
+            needs_first_record: is_alone && !is_new && first.is_ok_and(|it| it.is_empty()),
             data_dir,
             journal: journal.clone(),
             is_shared: !is_alone || has_backup || !is_new,
@@ -119,6 +126,15 @@ impl ShapeCheck {
             check.serve(shapes, &admitted)?;
         }
         Ok(Arc::new(check))
+    }
+
+    /// Lets a node without peers record its first catalog before it takes requests, so that the position of that record
+    /// does not depend on timing. [`Self::run`] repeats a failed attempt, and reports its error.
+    pub(super) async fn record_first(&self, router: &Router, role: &ClusterRole) {
+        if self.needs_first_record {
+            let attempt = Box::pin(self.attempt(router, role));
+            let _repeated = tokio::time::timeout(FIRST_RECORD_TIMEOUT, attempt).await;
+        }
     }
 
     /// Records this binary's event shapes in the cluster's catalog. A standby instead waits until it has copied

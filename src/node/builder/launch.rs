@@ -139,6 +139,8 @@ impl NodeBuilder {
         launch.start_erasure(&backup, &read_side, Arc::clone(&modules));
         let switch = launch.start_switch(&backup, &read_side, &modules, &access);
         launch.add_tasks(members.listen(services));
+        let role = launch.timeline.role();
+        (launch.shapes.record_first(&launch.core.router, &role)).await;
         let refusals = launch.start_checks(probe);
         launch.start_maintenance(prometheus.clone());
 

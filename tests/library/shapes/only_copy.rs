@@ -45,13 +45,15 @@ fn assert_shapes_stay_protected(format: u32) {
 
     replace_with_backup(&file, &shapes).unwrap();
     let mut node = built_as(&setup, "original").start();
-    wait::until("the shapes are recorded", SOON, || {
-        let log = node.log();
-        log.contains("recorded this binary's event shapes")
-            .then_some(())
+    let log = wait::until("the node listens", SOON, || {
+        Some(node.log()).filter(|log| log.contains("listening on"))
+    });
+    let (before, _) = log.split_once("listening on").unwrap();
+    assert!(before.contains("recorded this binary's event shapes"));
+    wait::until("the format is raised", SOON, || {
+        (read_format(data_dir).0 == 6).then_some(())
     });
     node.stop();
-    assert_eq!(read_format(data_dir).0, 6);
 
     replace_with_backup(&file, b"rubbish").unwrap();
     assert_refused(built_as(&setup, "widened").spawn());
