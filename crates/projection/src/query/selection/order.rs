@@ -225,7 +225,8 @@ impl Selection {
         part(
             &format!("{below} AND {name} > {last}"),
             &[&limit[..], &of_last].concat(),
-            "",
+            // This part has fewer rows anyway. But PostgreSQL would expect a third of the table, and scan it.
+            &format!("ORDER BY {name} {descending} LIMIT {rows}"),
         );
         part(&format!("{name} = {last}"), &of_last, &first_keys);
         if nullable && self.index.is_some() {

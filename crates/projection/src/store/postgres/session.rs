@@ -22,8 +22,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The settings of every session. They make the server end the session of an isolated or frozen node, which frees the
 /// writer lock. They also make it cancel a statement soon after the node has given up on it (see `SILENCE_TIMEOUT`).
 /// With a pooler, the `tcp_*` settings apply to the pooler's connection to the server, not to the node's.
-const SETTINGS: [(&str, &str); 9] = [
+const SETTINGS: [(&str, &str); 10] = [
     ("search_path", SCHEMA),
+    // A cached plan would go on scanning a table that was once small, and cannot tell a rare value from a common one.
+    ("plan_cache_mode", "force_custom_plan"),
     ("client_min_messages", "warning"),
     ("tcp_keepalives_idle", "5"),
     ("tcp_keepalives_interval", "2"),

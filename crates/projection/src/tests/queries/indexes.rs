@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use phalanx_actors::projection::{
-    Dialect, Projection, ProjectionRegistry, Row, Subscriptions, Table, Value,
+    ColumnType, Dialect, Projection, ProjectionRegistry, Row, Subscriptions, Table, Value,
 };
 use phalanx_domain::{Account, AccountEvent};
 use rand::rngs::StdRng;
@@ -230,6 +230,38 @@ async fn pages_and_totals_are_those_of_the_index_that_sqlite_would_choose() {
         );
     }
     assert!(later_pages > 30, "{later_pages}");
+    drop(reader);
+    projections.stop().await;
+}
+
+/// The rows that the reader's transaction has read from all tables.
+async fn rows_read(reader: &mut Reader) -> i64 {
+    let text = "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0))::BIGINT FROM pg_stat_xact_user_tables";
+    let mut connection = reader.connection();
+    let found = connection.rows(text, [], &[ColumnType::Integer]).await;
+    match found.unwrap()[0][0] {
+        Value::Integer(rows) => rows,
+        _ => panic!("no tables"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgresql_reads_few_rows_for_a_page_whatever_was_asked_before() {
+    let Some(mut world) = World::on_postgres("the rows read for a page") else {
+        return;
+    };
+    let projections = start(&mut world).await;
+    let views = projections.views();
+    world.sql("ANALYZE");
+    let mut reader = views.0.readers.acquire_for(None).await.unwrap();
+    // The server considers a generic plan after five executions.
+    let common = ["status=open&limit=20"; 8].into_iter();
+    for query in common.chain(["status=rare&limit=20", "status=open&sort=-at&limit=20"]) {
+        let (before, selection) = (rows_read(&mut reader).await, parse(query, None));
+        assert!(!select(views, &mut reader, &selection).await.is_empty());
+        let read = rows_read(&mut reader).await - before;
+        assert!((1..4000).contains(&read), "{query}: {read}");
+    }
     drop(reader);
     projections.stop().await;
 }
