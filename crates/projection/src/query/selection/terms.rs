@@ -34,6 +34,9 @@ pub(super) struct Terms {
     /// For each list column, the items that it must not contain.
     lacking: BTreeMap<String, BTreeSet<Value>>,
     pub(super) words: Vec<Word>,
+    /// Whether each spelling of a word gets its own `SELECT`. With `OR`, SQLite looks up every entry in the table, and
+    /// takes ten times as long. With a union, PostgreSQL misjudges the number of rows.
+    pub(super) spellings_as_union: bool,
     /// If set, only this required term's rows are listed, and the other terms are looked up in each of those.
     rarest: Option<(String, Value)>,
 }
@@ -166,10 +169,9 @@ impl Terms {
         let [key, row, term] = [&*table.key, ROW_COLUMN, TERM_COLUMN].map(quoted);
         let side_of = |column: &str| quoted(&stored_as(build, &terms_table(column)));
         for word in &self.words {
-            let (side, spellings) = (side_of(&word.column), word.sql(bound));
-            conditions.push(format!(
-                "{key} IN (SELECT {row} FROM {side} WHERE {spellings})"
-            ));
+            let select = format!("SELECT {row} FROM {} WHERE", side_of(&word.column));
+            let rows = word.sql(&select, self.spellings_as_union, bound);
+            conditions.push(format!("{key} IN ({rows})"));
         }
         let view = quoted(&stored_as(build, &table.name));
         for (column, items) in &self.lacking {

@@ -52,8 +52,14 @@ impl Word {
         }
     }
 
-    /// Renders the word as an SQL condition on the term column, and appends its parameters to `bound`.
-    pub(super) fn sql<'a>(&'a self, bound: &mut Vec<&'a Value>) -> String {
+    /// Renders a query for the keys of the rows that have the word, and appends its parameters to `bound`. `select` is
+    /// that query up to its condition.
+    pub(super) fn sql<'a>(
+        &'a self,
+        select: &str,
+        as_union: bool,
+        bound: &mut Vec<&'a Value>,
+    ) -> String {
         let (term, mut conditions) = (quoted(TERM_COLUMN), Vec::new());
         for (spelling, end) in &self.spellings {
             conditions.push(match end {
@@ -63,7 +69,11 @@ impl Word {
             bound.push(spelling);
             bound.extend(end);
         }
-        any_of(&conditions)
+        let condition = match as_union && !conditions.is_empty() {
+            true => conditions.join(&format!(" UNION ALL {select} ")),
+            false => any_of(&conditions),
+        };
+        format!("{select} {condition}")
     }
 
     fn add_spelling(&mut self, spelling: &str) {
@@ -148,6 +158,7 @@ impl Views {
         build: &Build,
         selection: &mut Selection,
     ) -> Result<(), ViewError> {
+        selection.terms.spellings_as_union = selection.needs_spellings() && !self.is_shared();
         for word in &mut selection.terms.words {
             if !lacks_variants(&build.tables) {
                 let spelling = plain(word.letters.iter().copied());
