@@ -90,6 +90,11 @@ def postgres(directory: Path) -> Iterator[str]:
         yield f"postgres://postgres@127.0.0.1:{address[-1]}/postgres"
 
 
+def analyze(url: str) -> None:
+    """Collects the planner's statistics, as autovacuum does within a minute."""
+    subprocess.check_output([find("psql", *glob.glob("/usr/lib/postgresql/*/bin")), "-X", "-c", "ANALYZE", url])
+
+
 @contextlib.contextmanager
 def jetstream(directory: Path) -> Iterator[str]:
     """Runs a new NATS server with the stream and subject `events`, and gives its URL."""

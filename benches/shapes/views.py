@@ -2,6 +2,7 @@
 
 import subprocess
 
+from . import tools
 from .accounts import FUNDS, account, open_bank
 from .run import MODULE, POSTGRES, RUST, Run, expect, module, read_until, wait_until
 from .shape import ANY, CONSTANT, LINEAR, Fixture, fixture
@@ -19,8 +20,9 @@ def add_sales(run: Run, **options: object) -> None:
             run.send("till/t", "Add", first=first, count=ROWS_PER_EVENT)
             if first % 10_000 == 0:
                 run.get("views/sales?limit=1")
-                run.settle()
         run.settle()
+    if run.variant == POSTGRES:
+        tools.analyze(run.store)
 
 
 def query(on: Fixture, name: str, growth: float, parameters: str, found: int, member: str = "rows") -> None:
