@@ -113,7 +113,12 @@ impl Contestant {
     pub(super) fn has_transactions(self) -> bool {
         matches!(
             self,
-            Self::Phalanx | Self::Phalanx3 | Self::Postgres | Self::Postgres3
+            Self::Phalanx
+                | Self::Phalanx3
+                | Self::Postgres
+                | Self::Postgres3
+                | Self::Fastify
+                | Self::Fastify3
         )
     }
 
