@@ -3,6 +3,7 @@
 //! Each round starts with a different contestant, so that none always runs first. A peer that is
 //! not installed is reported as skipped; one that fails makes the run fail.
 
+mod batches;
 mod client;
 mod contestant;
 mod idle;

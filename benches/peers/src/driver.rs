@@ -57,7 +57,7 @@ impl Choices {
     }
 
     pub(crate) fn next(&mut self) -> Next {
-        let account = self.bits() % self.aggregates;
+        let account = self.account();
         let is_read = self.share() < self.reads;
         let is_withdrawal = self.share() < WITHDRAWALS;
         if is_read {
@@ -66,6 +66,24 @@ impl Choices {
             Next::Change(account, -WITHDRAWAL_CENTS)
         } else {
             Next::Change(account, DEPOSIT_CENTS)
+        }
+    }
+
+    pub(crate) fn account(&mut self) -> u64 {
+        self.bits() % self.aggregates
+    }
+
+    /// A payer and a different payee, as in the load generator. With `hot`, one of them is account 0.
+    pub(crate) fn pair(&mut self, hot: bool) -> [u64; 2] {
+        let one = if hot { 0 } else { self.account() };
+        let other = match self.account() {
+            same if same == one => one.checked_sub(1).unwrap_or(1),
+            other => other,
+        };
+        if self.share() < 0.5 {
+            [one, other]
+        } else {
+            [other, one]
         }
     }
 
@@ -213,6 +231,22 @@ mod tests {
             Next::Read(account) | Next::Change(account, _) => *account < 50,
         };
         assert!(all.iter().all(in_range));
+    }
+
+    #[test]
+    fn transfers_go_both_ways_between_different_accounts() {
+        let pairs = |hot: bool| {
+            let mut choices = Choices::new(3, 0.0, 1);
+            let mut all: Vec<[u64; 2]> = (0..200).map(|_| choices.pair(hot)).collect();
+            all.sort_unstable();
+            all.dedup();
+            all
+        };
+        assert_eq!(pairs(true), [[0, 1], [0, 2], [1, 0], [2, 0]]);
+        assert_eq!(
+            pairs(false),
+            [[0, 1], [0, 2], [1, 0], [1, 2], [2, 0], [2, 1]]
+        );
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
+use super::batches::{self, Batch};
 use super::contestant::{Contestant, Group};
 use super::running::Running;
 use super::sagas::{self, Sagas};
@@ -33,6 +34,9 @@ enum LedgerLoad {
     /// Holds the value for `phalanx bench --transfers`.
     Transfers(&'static str),
 }
+
+/// What the ids of the ledger accounts begin with.
+pub(super) const LEDGER_PREFIX: &str = "ledger!";
 
 /// Workloads for every contestant.
 pub(super) const WORKLOADS: [Workload; 3] = [WRITES, ONE_CLIENT, READS];
@@ -162,6 +166,7 @@ pub(super) struct Load<'a> {
     /// Whether commands have idempotency keys.
     pub(super) keys: bool,
     sagas: Option<Sagas>,
+    batch: Option<Batch>,
     typescript: Option<Work>,
     /// Whether a second generator reads a view meanwhile.
     reader: bool,
@@ -175,9 +180,10 @@ pub(super) struct Load<'a> {
 impl<'a> Load<'a> {
     /// The load for measuring a variant: deposits, unless the variant names other work.
     pub(super) fn of_variant(args: &'a Args, variant: &Variant) -> Self {
-        let workload = match variant.features.typescript {
-            Some(Work::Transaction) => TRANSFERS,
-            _ => WRITES,
+        let workload = match (variant.transfers, variant.hot) {
+            (true, true) => HOT_TRANSFERS,
+            (true, false) => TRANSFERS,
+            (false, _) => WRITES,
         };
         Self {
             route: variant.route.unwrap_or(args.variants.route.as_str()),
@@ -185,6 +191,11 @@ impl<'a> Load<'a> {
             only_deposits: true,
             keys: variant.features.keys,
             sagas: variant.features.sagas,
+            batch: variant.depth.map(|depth| Batch {
+                depth,
+                transfers: variant.transfers,
+                hot: variant.hot,
+            }),
             typescript: variant.features.typescript,
             reader: variant.features.reader,
             ..Self::of(args, &workload)
@@ -218,6 +229,7 @@ impl<'a> Load<'a> {
             rate: None,
             keys: false,
             sagas: None,
+            batch: None,
             typescript: None,
             reader: false,
             options: &[],
@@ -231,7 +243,7 @@ impl<'a> Load<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Measured {
     pub(super) sample: Sample,
-    /// Requests sent, including warm-up. The Redis and etcd drivers report 0.
+    /// Requests or items of batches sent, including warm-up. The Redis and etcd drivers report 0.
     pub(super) requests: u64,
 }
 
@@ -357,12 +369,13 @@ pub(super) async fn measure(
     load: Load<'_>,
 ) -> Result<Measured, CompareError> {
     let commands = Box::pin(async {
-        match load.sagas {
-            Some(mode) => sagas::measure(running, mode, load).await,
-            None if running.contestant == Contestant::Restate => {
+        match (load.sagas, load.batch) {
+            (Some(mode), _) => sagas::measure(running, mode, load).await,
+            (None, Some(batch)) => batches::measure(running, batch, load).await,
+            (None, None) if running.contestant == Contestant::Restate => {
                 restate::measure(running, load).await
             }
-            None => generate(args, running, load).await,
+            (None, None) => generate(args, running, load).await,
         }
     });
     if !load.reader {
@@ -459,10 +472,12 @@ fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, 
         command.args(["--timeout", "60s"]);
     }
     if let Some(ledger) = load.ledger {
-        command.args(["--prefix", "ledger!"]).args(match ledger {
-            LedgerLoad::Deposits => ["--withdrawals", "0"],
-            LedgerLoad::Transfers(pairs) => ["--transfers", pairs],
-        });
+        command
+            .args(["--prefix", LEDGER_PREFIX])
+            .args(match ledger {
+                LedgerLoad::Deposits => ["--withdrawals", "0"],
+                LedgerLoad::Transfers(pairs) => ["--transfers", pairs],
+            });
         return Ok(command);
     }
     if let Some(options) = load

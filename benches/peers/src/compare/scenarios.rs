@@ -165,6 +165,8 @@ impl Scenario {
                 "sends no sagas".to_owned()
             } else if features.typescript.is_some() {
                 "does not support +typescript".to_owned()
+            } else if variant.transfers || variant.depth.is_some() {
+                "sends only its own deposits".to_owned()
             } else if features.reader && self != Self::Growth {
                 "does not support variants that read a view".to_owned()
             } else if features.keys && self == Self::ViewWriter {
@@ -264,6 +266,7 @@ mod tests {
             (Scenario::Growth, "phalanx", "only variants of phalanx-3"),
             (Scenario::Growth, "phalanx-3+sagas", "no sagas"),
             (Scenario::Failover, "phalanx-3+production", "read a view"),
+            (Scenario::Growth, "phalanx-3+depth=40", "own deposits"),
             (Scenario::ViewWriter, "phalanx+keys", "no keys"),
         ] {
             let error = scenario.variants(&[text.parse().unwrap()]).unwrap_err();

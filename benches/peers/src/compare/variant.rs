@@ -31,6 +31,12 @@ pub(super) struct Variant {
     pub(super) query_nodes: Option<usize>,
     /// Overrides `--route`.
     pub(super) route: Option<&'static str>,
+    /// Transfers replace the deposits.
+    pub(super) transfers: bool,
+    /// Every transfer is to or from the same account.
+    pub(super) hot: bool,
+    /// The number of deposits or transfers in each request, if they are sent in batches.
+    pub(super) depth: Option<u16>,
     pub(super) features: Features,
     variables: Vec<Variable>,
 }
@@ -106,14 +112,16 @@ pub(super) enum VariantError {
     #[error(
         "`{0}` is not a valid change; expected one of section.key=VALUE, VARIABLE=VALUE, binary=PATH, \
          aggregates=COUNT, query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas, \
-         sagas=awaited, route=any|leader|other, module, module=large, typescript or \
-         typescript=nested|saga|transaction"
+         sagas=awaited, route=any|leader|other, module, module=large, typescript, \
+         typescript=nested|saga|transaction, transfers, hot or depth=COUNT"
     )]
     Change(String),
     #[error("`{0}` names a node that the benchmarked system does not have")]
     Node(String),
     #[error("`{0}` has no effect on the benchmarked system")]
     NoEffect(String),
+    #[error("`{0}` cannot be combined with the other changes of this variant")]
+    Conflict(&'static str),
 }
 
 impl Variant {
@@ -136,6 +144,9 @@ impl Variant {
             },
             query_nodes: None,
             route: None,
+            transfers: false,
+            hot: false,
+            depth: None,
             features: Features::default(),
             variables: Vec::new(),
         }
@@ -181,12 +192,18 @@ impl Variant {
     }
 
     fn change(&mut self, text: &str) -> Result<(), VariantError> {
-        use Contestant::{Pekko, Pekko3, Phalanx, Phalanx3, PhalanxAccount};
+        use Contestant::{Fastify, Fastify3, Pekko, Pekko3, Phalanx, Phalanx3, PhalanxAccount};
         let unreadable = || VariantError::Change(text.to_owned());
         let no_effect = || VariantError::NoEffect(text.to_owned());
         let is_phalanx = matches!(self.contestant, Phalanx | PhalanxAccount | Phalanx3);
         if self.features.enable(text) {
             return if is_phalanx { Ok(()) } else { Err(no_effect()) };
+        }
+        if matches!(text, "transfers" | "hot") {
+            self.transfers |= text == "transfers";
+            self.hot |= text == "hot";
+            let has_effect = is_phalanx || self.contestant.has_transactions();
+            return if has_effect { Ok(()) } else { Err(no_effect()) };
         }
         let (key, value) = text.split_once('=').ok_or_else(unreadable)?;
         let is_pekko = matches!(self.contestant, Pekko | Pekko3);
@@ -210,12 +227,32 @@ impl Variant {
                 let route = ROUTES.into_iter().find(|route| *route == value);
                 self.route = Some(route.ok_or_else(unreadable)?);
             }
-            "query-nodes" | "route" => return Err(no_effect()),
+            "depth" if is_phalanx || matches!(self.contestant, Fastify | Fastify3) => {
+                let depth = value.parse::<u16>().ok().filter(|&depth| depth > 0);
+                self.depth = Some(depth.ok_or_else(unreadable)?);
+            }
+            "query-nodes" | "route" | "depth" => return Err(no_effect()),
             _ if key != "binary" && !is_setting && !is_variable => return Err(unreadable()),
             _ if is_phalanx || (is_pekko && is_variable) => self.set(name, value, nodes),
             _ => return Err(no_effect()),
         }
         Ok(())
+    }
+
+    /// Refuses combinations in which a change would be ignored.
+    fn check(&self) -> Result<(), VariantError> {
+        let features = self.features;
+        let has_other_work = features.sagas.is_some()
+            || matches!(features.typescript, Some(Work::Nested | Work::Saga));
+        if self.hot && !self.transfers {
+            Err(VariantError::NoEffect("hot".to_owned()))
+        } else if self.transfers && has_other_work {
+            Err(VariantError::Conflict("transfers"))
+        } else if self.depth.is_some() && (has_other_work || features.keys) {
+            Err(VariantError::Conflict("depth"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Parses a list such as `2,3`.
@@ -239,6 +276,8 @@ impl FromStr for Variant {
         let mut variant = Self::stock(contestant);
         text.clone_into(&mut variant.name);
         parts.try_for_each(|change| variant.change(change))?;
+        variant.transfers |= variant.features.typescript == Some(Work::Transaction);
+        variant.check()?;
         Ok(variant)
     }
 }
@@ -290,7 +329,7 @@ mod tests {
 
     #[test]
     fn a_change_that_would_be_ignored_is_refused() {
-        use VariantError::{Change, Contestant, NoEffect, Node};
+        use VariantError::{Change, Conflict, Contestant, NoEffect, Node};
         for (text, error) in [
             ("redis", Contestant("redis".into())),
             ("phalanx+shards=1", Change("shards=1".into())),
@@ -303,6 +342,12 @@ mod tests {
             ("phalanx-3+route=near", Change("route=near".into())),
             ("postgres-3+route=any", NoEffect("route=any".into())),
             ("postgres+keys", NoEffect("keys".into())),
+            ("wal+transfers", NoEffect("transfers".into())),
+            ("fastify+hot", NoEffect("hot".into())),
+            ("postgres+depth=40", NoEffect("depth=40".into())),
+            ("fastify+depth=0", Change("depth=0".into())),
+            ("phalanx+depth=40+keys", Conflict("depth")),
+            ("phalanx+sagas+transfers", Conflict("transfers")),
             ("wal+binary=/old", NoEffect("binary=/old".into())),
             (
                 "pekko+cluster.shards=1",

@@ -35,7 +35,8 @@ pub(super) struct Options {
     /// `+VARIABLE=VALUE`, `+binary=PATH` and `+aggregates=COUNT`. `+section.key@2,3=VALUE` applies
     /// to those nodes only. Phalanx also takes `+keys`, `+token`, `+backup`, `+reader`, `+production` (those four),
     /// `+sagas`, `+sagas=awaited`, `+module`, `+module=large`, `+typescript`, `+typescript=nested|saga|transaction`,
-    /// `+views=postgres`, `+route=leader` and `+query-nodes=COUNT`.
+    /// `+views=postgres`, `+route=leader` and `+query-nodes=COUNT`. Phalanx, PostgreSQL and Fastify take `+transfers`
+    /// and `+transfers+hot`. Phalanx and Fastify take `+depth=COUNT`, which sends batches.
     #[arg(value_name = "VARIANT")]
     pub(super) variants: Vec<Variant>,
     /// Numbers of concurrent clients to measure. With four or more, the results are fitted to the Universal
@@ -94,9 +95,10 @@ pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
             return Err(CompareError::Measure(format!("{}: {reason}", variant.name)));
         }
         let route = variant.route.unwrap_or(options.route.as_str());
-        if variant.features.sagas.is_some() && (options.reads || route != "any") {
+        let has_own_generator = variant.features.sagas.is_some() || variant.depth.is_some();
+        if has_own_generator && (options.reads || route != "any") {
             let why = format!(
-                "{}: sagas cannot be combined with --reads or --route",
+                "{}: sagas and batches cannot be combined with --reads or --route",
                 variant.name
             );
             return Err(CompareError::Measure(why));
@@ -267,7 +269,7 @@ impl Results<'_> {
 fn table(args: &Args, unit: &str, results: &[Results<'_>]) -> String {
     let (options, rounds, seconds) = (&args.variants, args.rounds, args.seconds);
     let mut text = format!(
-        "medians of {rounds} rounds of {seconds} s; the servers' processor time for each request, \
+        "medians of {rounds} rounds of {seconds} s; the servers' processor time for each request or item of a batch, \
          and their peak memory\nclients{unit:>12}{:>24}   p50 us   p99 us   cpu us      MB\n",
         "vs first row (range)"
     );
@@ -284,10 +286,14 @@ fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(
         "reads/s"
     } else if options.variants.iter().any(|v| v.features.sagas.is_some()) {
         "completed/s"
+    } else if options.variants.iter().all(|v| v.transfers) {
+        "transfers/s"
+    } else if options.variants.iter().any(|v| v.depth.is_some()) {
+        "items/s"
     } else if options
         .variants
         .iter()
-        .any(|v| v.features.typescript.is_some())
+        .any(|v| v.transfers || v.features.typescript.is_some())
     {
         "requests/s"
     } else {

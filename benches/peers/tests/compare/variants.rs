@@ -76,3 +76,17 @@ fn fastify_is_measured_under_deposits_and_reads() {
         assert!(rate > Some(0.0), "{json}");
     }
 }
+
+#[test]
+fn transfers_and_batches_are_measured_on_fastify_and_in_typescript() {
+    let arguments = "--clients 4 fastify+transfers fastify+transfers+hot+depth=40 fastify+depth=40 \
+        phalanx+typescript=transaction+hot phalanx+typescript=transaction+depth=40 phalanx+typescript+depth=40";
+    let Some(json) = samples("transfers and batches", arguments) else {
+        return;
+    };
+    assert_eq!(json["unit"], "items/s");
+    for at in 0..6 {
+        let rate = json["variants"][at]["turns"][0]["per_second"].as_f64();
+        assert!(rate > Some(0.0), "{json}");
+    }
+}

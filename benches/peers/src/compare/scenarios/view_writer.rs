@@ -17,7 +17,7 @@ use crate::compare::measure::{Load, account_id};
 use crate::compare::running::Running;
 use crate::compare::usage::processor_time;
 use crate::compare::variant::Variant;
-use crate::compare::{Args, CompareError};
+use crate::compare::{Args, CompareError, batches};
 
 const BATCH_COMMANDS: u64 = 100;
 const CLIENTS: u64 = 16;
@@ -47,16 +47,6 @@ struct View {
 #[derive(Debug, Deserialize)]
 struct Lag {
     events: u64,
-}
-
-#[derive(Debug, Deserialize)]
-struct Batch {
-    results: Vec<Item>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Item {
-    status: u16,
 }
 
 impl Views {
@@ -173,11 +163,7 @@ async fn send_batches(
         let end = events.min(first + BATCH_COMMANDS);
         let commands: Vec<Value> = (first..end).map(|n| command(n % aggregates)).collect();
         let body = json!({"commands": commands}).to_string();
-        let batch: Batch = client.json(Request::post("/v1/commands", &body)).await?;
-        if let Some(item) = batch.results.iter().find(|item| item.status != 200) {
-            let why = format!("a deposit of a batch was answered with {}", item.status);
-            return Err(CompareError::Measure(why));
-        }
+        batches::send(&mut client, &body, commands.len()).await?;
         first += CLIENTS * BATCH_COMMANDS;
     }
     Ok(())

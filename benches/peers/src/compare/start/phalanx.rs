@@ -47,6 +47,10 @@ pub(super) async fn start(
         let others = (count + 1..=variant.nodes).collect();
         variant.set_default("node.roles", "command,gateway", others);
     }
+    if variant.hot && variant.depth.is_some() {
+        // 64 batches of 40 exceed the default of 1,024, beyond which the node answers 503. This is the shard's limit.
+        variant.set_default("actors.max_in_flight_per_aggregate", "4096", Vec::new());
+    }
     let module = module_file(args, &variant, path)?;
     let samples = module.is_none().to_string();
     variant.set_default("modules.samples", &samples, Vec::new());
