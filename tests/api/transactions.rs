@@ -1,11 +1,12 @@
 //! Transactions and ids with a partition, as a client sees them.
 
+mod batches;
 mod ids;
 mod lists;
 mod named;
 
 use harness::client;
-use harness::http::Request;
+use harness::http::{Request, Response};
 use serde_json::{Value, json};
 
 use crate::cases::Fixture;
@@ -54,4 +55,27 @@ pub(crate) fn list(query: &str, items: &[Value]) -> Request {
 pub(crate) fn move_money(query: &str, from: &str, to: &str, amount_cents: i64) -> Request {
     let body = json!({"from": from, "to": to, "amount_cents": amount_cents}).to_string();
     Request::post(&format!("/v1/transactions/MoveMoney{query}"), body)
+}
+
+/// A `MoveMoney` for a batch.
+pub(crate) fn batched_move(from: &str, to: &str, amount_cents: i64) -> Value {
+    json!({"name": "MoveMoney", "body": {"from": from, "to": to, "amount_cents": amount_cents}})
+}
+
+pub(crate) fn batch(transactions: &[Value]) -> Request {
+    Request::post(
+        "/v1/commands",
+        json!({"transactions": transactions}).to_string(),
+    )
+}
+
+/// The value at `pointer` in each result of a batch, or null.
+#[track_caller]
+pub(crate) fn column(response: &Response, pointer: &str) -> Value {
+    assert_eq!(response.status, 200, "{}", response.text());
+    let body = response.json();
+    let results = body["results"].as_array().unwrap().iter();
+    results
+        .map(|it| it.pointer(pointer).cloned().unwrap_or_default())
+        .collect()
 }

@@ -2,5 +2,6 @@
 //!
 //! `PHALANX_CLUSTER_KILLS` (default 10) makes a longer run; `PHALANX_SEED` repeats its choices.
 
+mod batches;
 mod bench;
 mod kills;

@@ -221,6 +221,12 @@ impl Caller {
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Read(_)))
     }
 
+    /// Whether the caller may run at least one named transaction.
+    pub fn may_transact_any(&self) -> bool {
+        let mut grants = self.binding.grants.iter();
+        grants.any(|grant| matches!(grant, Grant::Everything | Grant::Transaction(..)))
+    }
+
     /// Whether the caller may erase at least one aggregate.
     pub fn may_erase_any(&self) -> bool {
         let mut grants = self.binding.grants.iter();

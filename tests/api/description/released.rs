@@ -71,6 +71,11 @@ fn the_document_keeps_every_released_operation_and_schema() {
     breaks.retain(|it| !it.ends_with(r#"/total/type: "integer" became ["integer","null"]"#));
     // It is only ever a reply, so its new field `blocked` asks nothing of a client.
     breaks.retain(|it| !it.starts_with("/components/schemas/SourceStatus/required: "));
+    // A batch may hold `transactions` instead, so a request needs less than before.
+    breaks.retain(|it| {
+        !(it.starts_with("/paths//v1/commands/")
+            && it.ends_with(r#"/required: ["commands"] became []"#))
+    });
     assert!(breaks.is_empty(), "{breaks:#?}");
 }
 

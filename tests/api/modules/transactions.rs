@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::access::{by, policy};
 use super::{Modules as _, assert_refused, each, fund, post, put, reasons, serving};
 use crate::cases::{Fixture, assert_problem};
+use crate::transactions::{batch, batched_move, column};
 
 const SWEEP: &str = "/v1/transactions/Sweep";
 
@@ -26,6 +27,24 @@ fn sweep(from: &str, to: &str) -> Request {
 fn send(aggregate: &str, name: &str, body: Value) -> Value {
     let (kind, id) = aggregate.split_once('/').unwrap();
     json!({"send": kind, "id": id, "command": name, "body": body})
+}
+
+#[test]
+fn a_batch_orders_the_transactions_of_modules_and_of_rust_together() {
+    let site = serving(&[]);
+    site.deploy("script", SCRIPT);
+    fund(&site, "p!a", 1);
+    fund(&site, "p!b", 1);
+    let deposit = send("account/p!a", "Deposit", json!({"amount_cents": 5}));
+    let items = [
+        json!({"name": "Script", "body": {"all": ["account/p!a"], "result": [deposit]}}),
+        batched_move("p!a", "p!b", 6),
+        json!({"name": "Script", "body": {"all": ["account/p!b"]}}),
+        batched_move("p!b", "p!a", 1),
+    ];
+    let answer = site.answer(&batch(&items));
+    assert_eq!(column(&answer, "/status"), json!([200, 200, 422, 424]));
+    assert_eq!(column(&answer, "/body/states/0/balance_cents")[2], 7);
 }
 
 #[test]

@@ -283,6 +283,10 @@ impl<'a> Operation<'a> {
                 return json!({"all": "/v1/views/accounts?limit=1000", "one": "/v1/views/accounts/<id>"});
             }
             "insert" => return json!([]),
+            // A batch needs one of its two lists, so its schema requires neither.
+            "body" if self.template == "/v1/commands" && schema["properties"].is_object() => {
+                return json!({"commands": self.sample_of_schema(&schema["properties"]["commands"])});
+            }
             "commands" if self.template == "/v1/transactions" => {
                 return json!([
                     {"aggregate_type": "account", "aggregate_id": "<id>", "command": "Deposit", "body": {"amount_cents": 1}},

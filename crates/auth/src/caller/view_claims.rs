@@ -75,7 +75,7 @@ impl ViewClaim {
                 (_, Need::Command(..) | Need::Transaction(_)) => grant.conditions(need).is_some(),
                 // These grants do not satisfy `need` directly. They count because the routes that require `need`
                 // accept them as an alternative.
-                (Grant::Read(_) | Grant::Erase(_), Need::AnyCommand)
+                (Grant::Read(_) | Grant::Erase(_) | Grant::Transaction(..), Need::AnyCommand)
                 | (Grant::Events(_), Need::Events(None)) => true,
                 (Grant::Rows(names, _), Need::View(name))
                 | (Grant::Events([names, _]), Need::Events(Some(name)))

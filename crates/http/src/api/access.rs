@@ -159,6 +159,25 @@ pub(crate) fn require(
     }
 }
 
+/// Makes the checks of [`admit`] for a named transaction in a batch. Call it through [`claims::decide`].
+///
+/// # Errors
+/// 403 `forbidden`.
+pub(crate) fn admit_transaction(
+    app: &App,
+    parts: &request::Parts,
+    name: &str,
+) -> Result<(), Box<Problem>> {
+    // The caller's claims decide which event data the reply shows.
+    if let Some(caller) = caller(parts)
+        && parts.headers.contains_key(PREFER)
+        && !caller.may_everything()
+    {
+        claims::require_all(caller)?;
+    }
+    require(app, parts, Need::SomeTransaction(name))
+}
+
 /// Whether [`require`] would pass, without logging. Used to filter lists.
 pub(crate) fn may(app: &App, parts: &request::Parts, need: Need<'_>) -> bool {
     caller(parts).map_or(app.callers.authenticator.is_none(), |caller| {
@@ -224,6 +243,7 @@ pub(crate) fn authorize(
             return Ok(());
         }
         Permission::PerItem if caller.may_read_any() => return Ok(()),
+        Permission::PerCommand if caller.may_transact_any() => return Ok(()),
         Permission::PerCommand | Permission::PerItem | Permission::OperateOrOwn => Need::AnyCommand,
         Permission::Transaction => Need::SomeTransaction(&first),
         Permission::State if is_historical_read(parts)? => Need::History(&first, Some(&*second)),

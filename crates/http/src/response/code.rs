@@ -377,7 +377,8 @@ codes! {
         "Correct what `detail` names, and deploy it again.";
     Skipped "skipped" FAILED_DEPENDENCY true NotApplied
         "An earlier command of the batch has failed"
-        "The commands of one aggregate run in order, and stop at the first that fails."
+        "The commands of one aggregate run in order, and stop at the first that fails. So do transactions \
+         that share a participant; `blocked_by` lists the indices of those that this one had to follow."
         "Resolve that failure, then resend the skipped commands.";
     JustificationRequired "justification-required" PRECONDITION_REQUIRED false NotApplied
         "A fresh read needs a justification"

@@ -53,7 +53,7 @@ pub(crate) enum Permission {
     Authenticated,
     /// `command:` for the type, id and command in the path. The handler must call `access::require_body`.
     Command,
-    /// Any `command:` permission. The handler must call `access::require_body` for each command.
+    /// Any `command:` or `transaction:` permission. The handler must authorize each item of the batch.
     PerCommand,
     /// `transaction:` for the name in the path. The handler must call `access::require_transaction`.
     Transaction,

@@ -155,7 +155,7 @@ impl LocalApi {
         self.check_size("transaction", &envelope.request.body)?;
         envelope.request.traceparent = current_traceparent();
         let mut in_flight = InFlight { is_answered: false };
-        let answer = transaction::route(&self.app, &envelope).await;
+        let answer = transaction::route(&self.app, &envelope, None).await;
         in_flight.answered();
         let may_be_stored = match &answer {
             Ok(TransactionAnswer::Accepted { results, .. }) => {

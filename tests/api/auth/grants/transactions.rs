@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::super::{Secured, block, by};
 use super::{example, start, with_root};
 use crate::cases::assert_problem;
-use crate::transactions::{condition, item, list, move_money};
+use crate::transactions::{batch, batched_move, column, condition, item, list, move_money};
 
 /// Opens accounts with 100 cents each.
 fn open_accounts(secured: &Secured, ids: &[&str]) {
@@ -66,6 +66,37 @@ fn a_named_transaction_needs_its_permission_and_no_other() {
     let half = list("", &[item("bank!bob", "Deposit", 1)]);
     assert_problem(&secured.send("bank!ada", half), 403, "forbidden");
     assert_eq!(count_events(&secured, "bank!bob"), 3);
+}
+
+#[test]
+fn each_transaction_of_a_batch_needs_its_permission_and_counts_against_the_limit() {
+    let roles = "[roles.payer]\nallow = [\"transaction:MoveMoney?from={subject}\"]\n\
+        [roles.slow]\nallow = [\"transaction:MoveMoney\"]\nrate_limit_per_second = 1\n";
+    let tokens = [block("bank!ada", "payer"), block("slow-1", "slow")];
+    let secured = start(&format!("{roles}{}", tokens.concat()));
+    open_accounts(&secured, &["bank!ada", "bank!bob", "bank!cy", "bank!di"]);
+    let items = [
+        batched_move("bank!cy", "bank!di", 1),
+        json!({"name": "Other"}),
+        batched_move("bank!ada", "bank!bob", 1),
+        batched_move("bank!ada", "bank!di", 1),
+    ];
+    let answer = secured.send("bank!ada", batch(&items));
+    assert_eq!(column(&answer, "/status"), json!([403, 403, 200, 424]));
+    assert_eq!(column(&answer, "/body/permission")[1], "transaction:Other");
+    assert_eq!(count_events(&secured, "bank!di"), 2);
+    let events = secured.get("root", "/v1/aggregates/account/bank!bob/events");
+    assert_eq!(events.json()[2]["authid"], "bank!ada");
+    let commands = json!({"commands": [item("bank!ada", "Deposit", 1)]});
+    let commands = Request::post("/v1/commands", commands.to_string());
+    assert_problem(&secured.send("bank!ada", commands), 403, "forbidden");
+
+    let many: Vec<Value> = (0..200)
+        .map(|n| batched_move(&format!("p{n}!a"), &format!("p{n}!b"), 1))
+        .collect();
+    let statuses = column(&secured.send_once("slow-1", batch(&many)), "/status");
+    let limited = statuses.as_array().unwrap().iter().filter(|it| **it == 429);
+    assert!(limited.count() > 150, "{statuses}");
 }
 
 #[test]

@@ -132,13 +132,24 @@ fn with_replies(endpoint: Endpoint, refused: Value) -> Endpoint {
 }
 
 /// The query parameters and headers of a transaction.
-struct Options {
+pub(crate) struct Options {
     dry_run: bool,
     wait: Option<Duration>,
     headers: CommandHeaders,
+    /// The deadline of the batch that holds the transaction.
+    deadline: Option<Instant>,
 }
 
 impl Options {
+    pub(crate) fn in_batch(headers: CommandHeaders, deadline: Instant) -> Self {
+        Self {
+            dry_run: false,
+            wait: None,
+            headers,
+            deadline: Some(deadline),
+        }
+    }
+
     fn read(app: &App, parts: &request::Parts) -> Result<Self, Problem> {
         let [dry_run, wait] = query::parse(parts.uri.query(), ["dry_run", "wait"])?;
         let dry_run = dry_run.map_or(Ok(false), |value| query::boolean("dry_run", &value))?;
@@ -154,6 +165,7 @@ impl Options {
                 app.callers.principal(parts)?,
                 timeline::accepts(app),
             )?,
+            deadline: None,
         })
     }
 }
@@ -196,26 +208,54 @@ pub(crate) async fn answer_named(
     // Suspend the HTTP/2 idle timeout, because a transaction may run for longer than that.
     let _answering = (parts.version == Version::HTTP_2).then(|| connection.answering());
     check_media_type(&parts.headers)?;
-    let find = |name: &str| match app.router.compiled_types().transaction(name) {
-        Some(compiled) => Some(compiled.name),
-        None => Some(app.router.current_types().transaction(name)?.name),
-    };
-    let name = decode(name).and_then(|name| find(&name)).ok_or_else(|| {
-        let detail = "this node has no such transaction; /v1/types lists them";
-        Problem::new(Code::UnknownTransaction, detail).by_local_modules()
-    })?;
+    let name = find(app, &decode(name).unwrap_or_default())?;
     let options = Options::read(app, parts)?;
-    let check = |parts: &request::Parts| access::require_transaction(app, parts, name, &body);
+    let decided = authorize(app, parts, name, &body).await?;
+    let parts = decided.as_deref().unwrap_or(parts);
+    run(app, parts, name, body, options).await
+}
+
+/// Returns the registered name of a transaction.
+///
+/// # Errors
+/// 404 `unknown-transaction`.
+pub(crate) fn find(app: &App, name: &str) -> Result<&'static str, Box<Problem>> {
+    let compiled = app
+        .router
+        .compiled_types()
+        .transaction(name)
+        .map(|it| it.name);
+    let found = compiled.or_else(|| {
+        app.router
+            .current_types()
+            .transaction(name)
+            .map(|it| it.name)
+    });
+    found.ok_or_else(|| {
+        let detail = "this node has no such transaction; /v1/types lists them";
+        Box::new(Problem::new(Code::UnknownTransaction, detail).by_local_modules())
+    })
+}
+
+/// Checks that the caller may run a named transaction with this body. If a claim was looked up, returns a copy of
+/// `parts` that holds the updated caller.
+pub(crate) async fn authorize(
+    app: &App,
+    parts: &request::Parts,
+    name: &str,
+    body: &[u8],
+) -> Result<Option<Box<request::Parts>>, Box<Problem>> {
+    let check = |parts: &request::Parts| access::require_transaction(app, parts, name, body);
     let decided = access::claims::decide(app, parts, check).await;
     let ((), decided) = decided.map_err(|it| mark_module_dependent(app, name, *it))?;
     let parts = decided.as_deref().unwrap_or(parts);
-    access::require_converted(app, parts, Need::Transaction(name), &body).await?;
-    run(app, parts, name, body, options).await
+    access::require_converted(app, parts, Need::Transaction(name), body).await?;
+    Ok(decided)
 }
 
 /// Marks `problem` as possibly caused by outdated modules on this node, unless the transaction `name` is
 /// compiled into the binary.
-fn mark_module_dependent(app: &App, name: &str, problem: Problem) -> Box<Problem> {
+pub(crate) fn mark_module_dependent(app: &App, name: &str, problem: Problem) -> Box<Problem> {
     Box::new(match app.router.compiled_types().transaction(name) {
         Some(_) => problem,
         None => problem.by_local_modules(),
@@ -285,17 +325,24 @@ fn with_item_index(problem: Problem, index: usize) -> Problem {
     }
 }
 
-/// Submits a transaction within the request timeout.
+/// Submits a transaction, and waits until `deadline` or else for the request timeout.
 ///
 /// # Errors
 /// A failure of the whole request, such as 503 or 504, or of the application's code.
 pub(crate) async fn route(
     app: &App,
     envelope: &TransactionEnvelope,
+    deadline: Option<Instant>,
 ) -> Result<TransactionAnswer, Box<Problem>> {
     let (limit, dry_run) = (app.limits.request_timeout(), envelope.request.dry_run);
-    let answer = Box::pin(app.router.transact(envelope, app.limits.answer_within()));
-    let answer = tokio::time::timeout(limit, answer).await;
+    let within = match deadline.map(|it| it.saturating_duration_since(Instant::now())) {
+        Some(left) if left.is_zero() => return Err(Box::new(timed_out(false, limit))),
+        Some(left) => left,
+        None => app.limits.answer_within(),
+    };
+    let answer = Box::pin(app.router.transact(envelope, within));
+    // Wait slightly longer than the router, so that it can return its own, more specific error.
+    let answer = tokio::time::timeout(within + (limit - app.limits.answer_within()), answer).await;
     let answer = answer.map_err(|_| timed_out(!dry_run, limit))?;
     let problem = match answer {
         Ok(
@@ -336,7 +383,7 @@ pub(crate) async fn involving_participants(
 }
 
 /// Runs a transaction. `name` is empty if the client sent a list of commands.
-async fn run(
+pub(crate) async fn run(
     app: &App,
     parts: &request::Parts,
     name: &str,
@@ -347,6 +394,7 @@ async fn run(
         dry_run,
         wait,
         headers,
+        deadline,
     } = options;
     let wait_until = wait.map(|wait| Instant::now() + wait.min(app.limits.answer_within()));
     let envelope = TransactionEnvelope::new(CommandRequest {
@@ -357,7 +405,7 @@ async fn run(
         origin: headers.origin,
         ..CommandRequest::new(name, body)
     });
-    let answer = route(app, &envelope).await;
+    let answer = route(app, &envelope, deadline).await;
     crash_point!("http::before_reply");
     let (position, replayed, mut results) = match answer? {
         TransactionAnswer::Accepted {

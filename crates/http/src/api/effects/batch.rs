@@ -1,7 +1,9 @@
-//! `POST /v1/commands`: many commands in one request, with a result for each.
+//! `POST /v1/commands`: many commands, or many named [`transactions`], in one request, with a result for each.
 //!
 //! A batch is not atomic. Each aggregate's commands run in order and stop at the first failure; different
 //! aggregates run concurrently. If the batch is malformed, nothing runs.
+
+mod transactions;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -38,7 +40,7 @@ use crate::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Retu
 use crate::response::answers::refusal;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, activity, json, render};
+use crate::response::{Answered, Reply, activity, json, render};
 use crate::routes::operation::{Tag, object, reference};
 use crate::routes::{NodeRole, Permission};
 
@@ -49,6 +51,12 @@ pub(crate) const CONCURRENT_AGGREGATES: usize = 128;
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let fields = json!({
         "commands": {"type": "array", "maxItems": MAX_COMMANDS, "items": reference("BatchCommand")},
+        "transactions": {
+            "type": "array",
+            "maxItems": MAX_COMMANDS,
+            "items": reference("BatchTransaction"),
+            "description": "Named transactions, in place of `commands` and without `keys`.",
+        },
         "keys": {
             "type": "string",
             "enum": ["lasting"],
@@ -56,7 +64,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 command returns the same rejection.",
         },
     });
-    let mut batch = object(&["commands"], fields);
+    let mut batch = object(&[], fields);
     batch["additionalProperties"] = false.into();
     vec![
         Endpoint::post("/v1/commands", answer)
@@ -64,10 +72,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("sendBatch", Tag::AGGREGATES, "Send a batch of commands")
             .details(
                 "A batch is not atomic. The commands of one aggregate run in order. If one fails, that aggregate's \
-                 later commands get 424 `skipped`.",
+                 later commands get 424 `skipped`. A batch holds either `commands` or `transactions`. Transactions \
+                 that share a participant run in order, and are skipped in the same way.",
             )
             .body_schema(batch)
-            .reply_schema(200, "A result for each command.", reference("BatchResults"))
+            .reply_schema(200, "A result for each item.", reference("BatchResults"))
             .problems(&[503]),
     ]
 }
@@ -75,10 +84,17 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Batch<'a> {
-    #[serde(borrow)]
-    commands: Vec<&'a RawValue>,
+    #[serde(borrow, default)]
+    commands: Option<Vec<&'a RawValue>>,
+    #[serde(borrow, default)]
+    transactions: Option<Vec<&'a RawValue>>,
     #[serde(default)]
     keys: Option<Keys>,
+}
+
+enum Items<'a> {
+    Commands(Vec<Item<'a>>, Option<Keys>),
+    Transactions(Vec<transactions::Item<'a>>),
 }
 
 #[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
@@ -136,23 +152,27 @@ async fn answer(
     let principal = app.callers.principal(&parts)?;
     let headers = CommandHeaders::read(&parts.headers, principal, timeline::accepts(&app))?;
     let text = variant::as_utf8(&body);
-    let (items, is_lasting) = parse(&text)?;
+    let (items, keys) = match parse(&text)? {
+        Items::Commands(items, keys) => (items, keys),
+        Items::Transactions(items) => {
+            let run = Run::new(&app, &parts, headers, items.len());
+            let results = Box::pin(transactions::run_all(&run, &items)).await?;
+            return Ok(reply(&app, &results));
+        }
+    };
     let aggregates = by_aggregate(&items);
     let check = |parts: &request::Parts| {
+        // The route also admits callers who may only run transactions.
+        access::require(&app, parts, Need::AnyCommand)?;
         items
             .iter()
             .try_for_each(|it| require_decided(&app, parts, it))
     };
     let ((), decided) = access::claims::decide(&app, &parts, check).await?;
     let run = Run {
-        app: &app,
         parts: decided.as_deref().unwrap_or(&parts),
-        headers,
-        is_lasting,
-        limits: BatchLimits::new(&app, &parts, aggregates.len().min(CONCURRENT_AGGREGATES)),
-        deadline: Instant::now() + app.limits.answer_within(),
-        started: std::time::Instant::now(),
-        may_be_behind: OnceCell::new(),
+        is_lasting: keys == Some(Keys::Lasting),
+        ..Run::new(&app, &parts, headers, aggregates.len())
     };
     let mut lanes = Vec::new();
     for indices in aggregates {
@@ -164,9 +184,13 @@ async fn answer(
         .await;
     let mut results: Vec<(usize, ItemResult)> = done.into_iter().flatten().collect();
     results.sort_unstable_by_key(|(index, _)| *index);
-    let mut reply = json(render_results(&results));
-    route_hint::add(&app, (app.router.shards() == 1).then_some(0), &mut reply);
-    Ok(reply)
+    Ok(reply(&app, &results))
+}
+
+fn reply(app: &App, results: &[(usize, ItemResult)]) -> Reply {
+    let mut reply = json(render_results(results));
+    route_hint::add(app, (app.router.shards() == 1).then_some(0), &mut reply);
+    reply
 }
 
 /// Fails if authorizing this batch item needs a claim about the caller that has not been looked up yet.
@@ -196,35 +220,55 @@ fn refuse_item_headers(headers: &HeaderMap) -> Result<(), Problem> {
     {
         Some((name, field)) => {
             let detail =
-                format!("a batch takes no {name} header; set `{field}` on each command instead");
+                format!("a batch takes no {name} header; set `{field}` on each item instead");
             Err(Problem::header(name, detail))
         }
         None => Ok(()),
     }
 }
 
-/// Returns the items, and whether their idempotency keys never expire.
-fn parse(text: &[u8]) -> Result<(Vec<Item<'_>>, bool), Problem> {
-    let malformed = |pointer: String, detail: String| {
-        Problem::new(Code::MalformedBody, detail).with("pointer", pointer)
-    };
-    let batch: Batch<'_> = serde_json::from_slice(text)
-        .map_err(|error| malformed(String::new(), error.to_string()))?;
-    let count = batch.commands.len();
+fn malformed(pointer: &str, detail: impl Into<Cow<'static, str>>) -> Problem {
+    Problem::new(Code::MalformedBody, detail).with("pointer", pointer)
+}
+
+fn parse(text: &[u8]) -> Result<Items<'_>, Problem> {
+    let batch: Batch<'_> =
+        serde_json::from_slice(text).map_err(|error| malformed("", error.to_string()))?;
+    match (batch.commands, batch.transactions, batch.keys) {
+        (Some(list), None, keys) => Ok(Items::Commands(parse_list("command", list)?, keys)),
+        (None, Some(list), None) => Ok(Items::Transactions(parse_list("transaction", list)?)),
+        (None, Some(_), Some(Keys::Lasting)) => {
+            let detail = "`transactions` cannot have lasting keys; remove `keys`";
+            Err(malformed("/keys", detail))
+        }
+        (Some(_), Some(_), _) => {
+            let detail = "a batch holds `commands` or `transactions`, not both; send two batches";
+            Err(malformed("/transactions", detail))
+        }
+        (None, None, _) => Err(malformed("", "a batch needs `commands` or `transactions`")),
+    }
+}
+
+/// Parses the batch's list, whose field is the plural of `noun`.
+fn parse_list<'a, T: Deserialize<'a>>(
+    noun: &str,
+    list: Vec<&'a RawValue>,
+) -> Result<Vec<T>, Problem> {
+    let count = list.len();
     if count > MAX_COMMANDS {
-        let detail = format!("the batch has {count} commands; at most {MAX_COMMANDS} are allowed");
-        return Err(malformed("/commands".to_owned(), detail));
+        let detail = format!("the batch has {count} {noun}s; at most {MAX_COMMANDS} are allowed");
+        return Err(malformed(&format!("/{noun}s"), detail));
     }
     let mut items = Vec::with_capacity(count);
-    for (index, item) in batch.commands.into_iter().enumerate() {
+    for (index, item) in list.into_iter().enumerate() {
         items.push(serde_json::from_str(item.get()).map_err(|error| {
             malformed(
-                format!("/commands/{index}"),
-                format!("command {index}: {error}"),
+                &format!("/{noun}s/{index}"),
+                format!("{noun} {index}: {error}"),
             )
         })?);
     }
-    Ok((items, batch.keys == Some(Keys::Lasting)))
+    Ok(items)
 }
 
 /// The indices of the items, grouped by aggregate.
@@ -244,7 +288,54 @@ fn by_aggregate(items: &[Item<'_>]) -> Vec<Vec<usize>> {
     lanes
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    /// `lanes` is the number of items that could run at once.
+    fn new(app: &'a App, parts: &'a request::Parts, headers: CommandHeaders, lanes: usize) -> Self {
+        Self {
+            app,
+            parts,
+            headers,
+            is_lasting: false,
+            limits: BatchLimits::new(app, parts, lanes.min(CONCURRENT_AGGREGATES)),
+            deadline: Instant::now() + app.limits.answer_within(),
+            started: std::time::Instant::now(),
+            may_be_behind: OnceCell::new(),
+        }
+    }
+
+    /// Returns `problem`, or a 503 if outdated modules on this node may have caused it.
+    async fn unless_behind(&self, problem: Box<Problem>) -> Box<Problem> {
+        let ask = || unknown_names::may_be_behind(self.app, self.started);
+        match problem.depends_on_modules() && *self.may_be_behind.get_or_init(ask).await {
+            true => Box::new(unknown_names::not_ready()),
+            false => problem,
+        }
+    }
+
+    /// Reads an item's fields as the headers of its own route.
+    fn item_headers(
+        &self,
+        key: Option<&str>,
+        if_match: Option<&str>,
+        occurred_at: Option<&str>,
+    ) -> Result<CommandHeaders, Problem> {
+        let fields: [(HeaderName, &'static str, Option<&str>); 3] = [
+            (IDEMPOTENCY_KEY, "Idempotency-Key", key),
+            (IF_MATCH, "If-Match", if_match),
+            (OCCURRED_AT, "Phalanx-Occurred-At", occurred_at),
+        ];
+        let mut map = HeaderMap::new();
+        for (name, shown, value) in fields {
+            if let Some(value) = value {
+                let invalid = || Problem::header(shown, format!("{shown} has a control character"));
+                map.insert(name, HeaderValue::from_str(value).map_err(|_| invalid())?);
+            }
+        }
+        let origin = self.headers.origin.as_deref();
+        let principal = origin.and_then(|origin| origin.principal.clone());
+        CommandHeaders::read(&map, principal, timeline::accepts(self.app))
+    }
+
     async fn in_order(&self, items: &[Item<'_>], indices: Vec<usize>) -> Vec<(usize, ItemResult)> {
         let mut results = Vec::with_capacity(indices.len());
         let mut failed: Option<usize> = None;
@@ -273,14 +364,9 @@ impl Run<'_> {
     async fn run(&self, item: &Item<'_>, index: usize) -> Result<ItemResult, Box<Problem>> {
         let has_key = item.idempotency_key.is_some();
         let _running = self.limits.count(index, has_key).await?;
-        let ask = || unknown_names::may_be_behind(self.app, self.started);
         let command = match self.prepare(item).await {
-            Err(problem)
-                if problem.depends_on_modules() && *self.may_be_behind.get_or_init(ask).await =>
-            {
-                return Err(Box::new(unknown_names::not_ready()));
-            }
-            prepared => prepared?,
+            Ok(command) => command,
+            Err(problem) => return Err(self.unless_behind(problem).await),
         };
         let result = self.send(&command).await?;
         if result.replayed {
@@ -305,9 +391,11 @@ impl Run<'_> {
             .map_err(|_| Problem::new(Code::InvalidId, InvalidId.to_string()))?;
         let has_key = item.idempotency_key.is_some();
         let is_unknown = command::is_unknown(app, &stream, &item.command, has_key)?;
-        let origin = self.headers.origin.as_deref();
-        let principal = origin.and_then(|origin| origin.principal.clone());
-        let own = CommandHeaders::read(&item.headers()?, principal, timeline::accepts(app))?;
+        let own = self.item_headers(
+            item.idempotency_key.as_deref(),
+            item.entity_tags().as_deref(),
+            item.occurred_at.as_deref(),
+        )?;
         if self.is_lasting && !own.condition.others.is_empty() {
             // Several entity tags are tried one after another. With a lasting key, the first mismatch would be stored
             // as the permanent outcome, so the other tags could never succeed.
@@ -390,35 +478,14 @@ impl Run<'_> {
 }
 
 impl Item<'_> {
-    /// The item's fields as headers of the single-command route.
-    fn headers(&self) -> Result<HeaderMap, Problem> {
-        let if_match = self.if_match.as_ref().map(|value| match value {
+    /// `if_match` in the syntax of `If-Match`.
+    fn entity_tags(&self) -> Option<String> {
+        self.if_match.as_ref().map(|value| match value {
             Value::String(tag) if !tag.bytes().all(|b| b.is_ascii_digit()) => tag.clone(),
             Value::String(number) => format!("\"{number}\""),
             Value::Number(number) => format!("\"{number}\""),
             other => other.to_string(),
-        });
-        let fields: [(HeaderName, &'static str, Option<&str>); 3] = [
-            (
-                IDEMPOTENCY_KEY,
-                "Idempotency-Key",
-                self.idempotency_key.as_deref(),
-            ),
-            (IF_MATCH, "If-Match", if_match.as_deref()),
-            (
-                OCCURRED_AT,
-                "Phalanx-Occurred-At",
-                self.occurred_at.as_deref(),
-            ),
-        ];
-        let mut map = HeaderMap::new();
-        for (name, shown, value) in fields {
-            if let Some(value) = value {
-                let invalid = || Problem::header(shown, format!("{shown} has a control character"));
-                map.insert(name, HeaderValue::from_str(value).map_err(|_| invalid())?);
-            }
-        }
-        Ok(map)
+        })
     }
 }
 

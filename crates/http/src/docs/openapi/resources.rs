@@ -238,6 +238,13 @@ fn add_effects(components: &mut Components) {
         "BatchCommand",
         object(&["aggregate_type", "aggregate_id", "command", "body"], item),
     );
+    let item = json!({
+        "name": string(),
+        "body": any_object(),
+        "idempotency_key": string(),
+        "occurred_at": string(),
+    });
+    components.add("BatchTransaction", object(&["name", "body"], item));
     let result =
         json!({"status": integer(), "body": any_object(), "replayed": {"type": "boolean"}});
     components.add(
