@@ -1,4 +1,4 @@
-// Sends many commands in one request. Each has its own key and outcome, and only retryable failures are sent again.
+// Sends many commands or transactions in one request. Each has its own key and outcome, and only retryable failures are sent again.
 
 import { NotAppliedError, PhalanxError, type Problem, type UnknownOutcomeError, problemError } from "./errors.js";
 import { stringify } from "./json.js";
@@ -6,13 +6,13 @@ import { ANY_SHARD } from "./leaders.js";
 import type { Turn } from "./order.js";
 import type { Condition, Expected, Session } from "./session.js";
 import { Call, type CallSettings, type Transport } from "./transport.js";
-import type { Command, Rejection } from "./types.js";
+import type { Command, NamedTransaction, Rejection } from "./types.js";
 import { timestamp } from "./url.js";
-import { type Accepted, type CommandReply, type Rejected, bodyOf, isTransient, keyOf, noteWrite, unaccepted } from "./writes.js";
+import { type Accepted, type CommandReply, type Rejected, type TransactionReply, bodyOf, isTransient, keyOf, noteTransaction, noteWrite, unaccepted } from "./writes.js";
 
 /** Discriminated by `status`. The last two variants lack `ok`, so an unknown outcome cannot be mistaken for a failure. */
-export type BatchResult<R = Rejection> =
-  | (Accepted & CommandReply)
+export type BatchResult<R = Rejection, Reply = CommandReply> =
+  | (Accepted & Reply)
   | Rejected<R>
   | { status: "not_applied"; key: string; error: NotAppliedError }
   | { status: "unknown"; key: string; error: UnknownOutcomeError };
@@ -23,6 +23,9 @@ export interface ItemOptions {
   ifMatch?: Condition | undefined;
   occurredAt?: Date | string | undefined;
 }
+
+/** Per-transaction options in a batch. */
+export type TransactionItemOptions = Omit<ItemOptions, "ifMatch">;
 
 export interface Item {
   type: string;
@@ -48,11 +51,20 @@ export interface BatchSettings extends CallSettings {
   turn?: Turn;
 }
 
-interface Slot<R> {
-  item: Item;
+/** A command or transaction that is ready to be sent. */
+interface Entry {
+  key: string;
+  /** JSON text. */
   text: string;
+  expected?: Expected | undefined;
+  /** A command's aggregate. Only the node knows a transaction's participants. */
+  aggregate?: string;
+}
+
+interface Slot<R, Reply> {
+  item: Entry;
   isUncertain: boolean;
-  result?: BatchResult<R>;
+  result?: BatchResult<R, Reply>;
 }
 
 interface Answer {
@@ -84,12 +96,40 @@ export function itemText(item: Item): string {
   return `${head.slice(0, -1)},"body":${item.body}}`;
 }
 
-export async function sendBatch<R>(transport: Transport, items: Item[], settings: BatchSettings): Promise<BatchResult<R>[]> {
+export function sendBatch<R>(transport: Transport, items: Item[], settings: BatchSettings): Promise<BatchResult<R>[]> {
+  const entries = items.map((item) => ({ key: item.key, text: itemText(item), expected: item.expected, aggregate: `${item.type}/${item.id}` }));
+  return send(transport, "commands", entries, settings, (body, timeline) => noteWrite(transport.session, body, timeline, !settings.isQueued));
+}
+
+export function sendTransactions<R>(
+  transport: Transport,
+  transactions: readonly (NamedTransaction & TransactionItemOptions)[],
+  settings: BatchSettings,
+): Promise<BatchResult<R, TransactionReply>[]> {
+  const entries = transactions.map(({ name, body, key: given, occurredAt }) => {
+    const [key, time] = [keyOf(given, settings.resend), timestamp(occurredAt)];
+    if (![name, time ?? ""].every((text) => typeof text === "string")) {
+      throw new TypeError("name must be a string, and occurredAt a string or a Date");
+    }
+    const head = stringify({ name, idempotency_key: key, occurred_at: time });
+    return { key, text: `${head.slice(0, -1)},"body":${bodyOf(body)}}` };
+  });
+  return send(transport, "transactions", entries, settings, (body, timeline) => noteTransaction(transport.session, body, timeline));
+}
+
+/** `read` turns the body of an accepted item into its result. */
+async function send<R, Reply>(
+  transport: Transport,
+  list: "commands" | "transactions",
+  items: Entry[],
+  settings: BatchSettings,
+  read: (body: unknown, timeline: string) => Reply,
+): Promise<BatchResult<R, Reply>[]> {
   const call = new Call(transport, { ...settings, isWrite: true });
   if (settings.turn) await call.waitFor(settings.turn);
-  const isInDoubt = (item: Item): boolean => settings.resend === true || transport.session.isInDoubt(item.key);
-  const slots = items.map((item): Slot<R> => ({ item, text: itemText(item), isUncertain: isInDoubt(item) }));
-  const fail = (slot: Slot<R>, error: PhalanxError, isRetryable = false): void => {
+  const isInDoubt = (item: Entry): boolean => settings.resend === true || transport.session.isInDoubt(item.key);
+  const slots = items.map((item): Slot<R, Reply> => ({ item, isUncertain: isInDoubt(item) }));
+  const fail = (slot: Slot<R, Reply>, error: PhalanxError, isRetryable = false): void => {
     // These outcomes are stored under a lasting idempotency key. An earlier attempt that arrives late gets the
     // same outcome, so it cannot succeed.
     const isFinal = settings.lasting && (error.code === "command-rejected" || error.code === "sequence-mismatch");
@@ -105,7 +145,7 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
   };
 
   for (let open = slots; open.length > 0; ) {
-    const body = `{${settings.lasting ? '"keys":"lasting",' : ""}"commands":[${open.map((slot) => slot.text).join(",")}]}`;
+    const body = `{${settings.lasting ? '"keys":"lasting",' : ""}"${list}":[${open.map((slot) => slot.item.text).join(",")}]}`;
     const headers = { "Phalanx-Timeline": transport.session.timelineFor(open.map((slot) => slot.item.expected)) };
     let reply;
     try {
@@ -117,26 +157,27 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
     }
 
     const { results } = reply.body as { results: Answer[] };
-    const again = new Map<Slot<R>, PhalanxError>();
-    const retried = new Set<string>();
+    const again = new Map<Slot<R, Reply>, PhalanxError>();
+    const retried = new Set<string | number>();
     let isUnavailable = false;
     for (const [index, slot] of open.entries()) {
       const answer = results[index];
       if (answer && answer.status < 300) {
-        const accepted = noteWrite(transport.session, answer.body, reply.timeline, !settings.isQueued);
+        const accepted = read(answer.body, reply.timeline);
         slot.result = { ...accepted, ok: true, status: "accepted", key: slot.item.key, replayed: answer.replayed };
         continue;
       }
       const error = answer
         ? problemError(answer.body as Problem, answer.status)
-        : new PhalanxError("unexpected-response", "the reply has no result for this command");
+        : new PhalanxError("unexpected-response", "the reply has no result for this item");
       slot.isUncertain ||= error.problem?.outcome !== "not_applied";
       fail(slot, error);
-      // Retry a skipped command only if the failed command before it is retried too. Otherwise the skipped command
-      // could run even though the earlier one was rejected.
-      const aggregate = `${slot.item.type}/${slot.item.id}`;
-      if (error.code === "skipped" ? retried.has(aggregate) : error.retryable) {
-        retried.add(aggregate);
+      // Retry a skipped item only if the failed items before it are retried too. Otherwise the skipped item could run
+      // even though an earlier one was rejected.
+      const self = slot.item.aggregate ?? index;
+      const blockers = (error.problem?.blocked_by as number[] | undefined) ?? [self];
+      if (error.code === "skipped" ? blockers.every((it) => retried.has(it)) : error.retryable) {
+        retried.add(self);
         again.set(slot, error);
         isUnavailable ||= error.status === 503 || error.status === 504;
       }
@@ -145,7 +186,7 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
     if (isUnavailable) transport.leave(reply.url);
     const [cause] = again.values();
     open = cause && (await call.pause(cause)) ? [...again.keys()] : [];
-    // When `pause` gives up, it may set `call.isUncertain`, so compute the failed commands' results again.
+    // When `pause` gives up, it may set `call.isUncertain`, so compute the failed items' results again.
     if (open.length === 0) for (const [slot, error] of again) fail(slot, error, true);
   }
   return slots.flatMap((slot) => slot.result ?? []);

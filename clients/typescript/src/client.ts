@@ -1,7 +1,7 @@
 // The entry point: a client for one cluster and one caller.
 
 import { Aggregate } from "./aggregate.js";
-import { type BatchResult, type ItemOptions, itemOf, sendBatch } from "./batch.js";
+import { type BatchResult, type ItemOptions, type TransactionItemOptions, itemOf, sendBatch, sendTransactions } from "./batch.js";
 import { Handle } from "./handle.js";
 import { stringify } from "./json.js";
 import { Hub } from "./live/hub.js";
@@ -15,6 +15,7 @@ import type {
   BodyArguments,
   Command,
   EventOf,
+  NamedTransaction,
   RejectionOf,
   TransactionBody,
   TransactionName,
@@ -24,7 +25,7 @@ import type {
 import { segment } from "./url.js";
 import { View } from "./views/view.js";
 import { Subscription } from "./worker.js";
-import { type Accepted, type CommandReply, type Rejected, type WriteOptions, bodyOf, dryReply, noteWrite, write } from "./writes.js";
+import { type Accepted, type Rejected, type TransactionReply, type WriteOptions, bodyOf, dryReply, noteTransaction, write } from "./writes.js";
 
 export interface BatchOptions extends CallOptions {
   /** Stores rejections under the idempotency keys too, and keeps the keys whatever retention the nodes have. */
@@ -44,7 +45,7 @@ export type TransactionItem<Api = unknown> =
   | { type: AggregateType<Api>; id: string; ifMatch: Condition; command?: never; body?: never };
 
 export type TransactionResult<Api = unknown, N extends string = never> =
-  | (Accepted & { position: string; results: CommandReply[]; settled?: boolean })
+  | (Accepted & TransactionReply)
   | Rejected<TransactionRejection<Api, N>>;
 
 export interface EventsOptions<T> extends StreamOptions {
@@ -136,6 +137,21 @@ export class Client<Api = unknown> extends Handle {
   }
 
   /**
+   * Sends up to 1,000 named transactions, totalling at most 1 MiB. Returns a result for each, even if the request
+   * fails. Each is atomic, but the batch is not. Those that share a participant run in order. If one fails, the later
+   * ones are `not_applied` with the code `skipped`.
+   */
+  async batchTransactions(
+    transactions: readonly (NamedTransaction<Api> & TransactionItemOptions)[],
+    options: Pick<BatchOptions, "signal" | "resend"> = {},
+  ): Promise<BatchResult<TransactionRejection<Api, TransactionName<Api>>, TransactionReply>[]> {
+    const { signal, resend } = options;
+    const given = transactions as readonly (NamedTransaction & TransactionItemOptions)[];
+    const callersKeys = new Set(given.flatMap((transaction) => transaction.key ?? []));
+    return this.#transport.trapped(await sendTransactions<never>(this.#transport, given, { signal, resend, callersKeys }));
+  }
+
+  /**
    * Atomically runs a list of commands and conditions, or a named transaction that the application defines.
    *
    * @throws `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if the transaction may have been stored.
@@ -155,8 +171,7 @@ export class Client<Api = unknown> extends Handle {
     return write(this.#transport, { ...request, expects: "results" }, options, ({ body, timeline }) => {
       const reply = body as { position: string; results: unknown[] };
       if (options.dryRun) return { ...reply, results: reply.results.map((result) => dryReply(result, timeline)) };
-      session.wrote(reply.position, timeline);
-      return { ...reply, results: reply.results.map((result) => noteWrite(session, result, timeline)) };
+      return noteTransaction(session, body, timeline);
     });
   }
 

@@ -1,5 +1,5 @@
 export type { Aggregate, AggregateState, ReadOptions, ScheduleOptions, Scheduled, SendOptions, SendResult } from "./aggregate.js";
-export type { BatchResult, ItemOptions } from "./batch.js";
+export type { BatchResult, ItemOptions, TransactionItemOptions } from "./batch.js";
 export { connect } from "./client.js";
 export type { BatchOptions, Client, EventsOptions, TransactionItem, TransactionResult } from "./client.js";
 export { NotAppliedError, PhalanxError, UnknownOutcomeError } from "./errors.js";
@@ -12,8 +12,8 @@ export type { Condition, Version } from "./session.js";
 export { indexedDbStore } from "./queue/store.js";
 export type { QueueStore, Receipt, StoredCommand } from "./queue/store.js";
 export type { Stream, StreamOptions } from "./stream.js";
-export type { CloudEvent, Command, EventOf, Rejection, RejectionOf, Row, State, ViewQuery, WithBigInt } from "./types.js";
+export type { CloudEvent, Command, EventOf, NamedTransaction, Rejection, RejectionOf, Row, State, ViewQuery, WithBigInt } from "./types.js";
 export type { ChangesOptions, View, ViewChange, ViewOptions } from "./views/view.js";
 export { Refusal } from "./worker.js";
 export type { Handler, Subscription, WorkOptions } from "./worker.js";
-export type { Accepted, CommandReply, Rejected, WriteOptions } from "./writes.js";
+export type { Accepted, CommandReply, Rejected, TransactionReply, WriteOptions } from "./writes.js";

@@ -138,3 +138,8 @@ type CommandsOf<Api, T extends string, C = CommandName<Api, T>> = C extends stri
 
 /** A command with its aggregate, for a batch, a transaction or the queue. */
 export type Command<Api = unknown, T = AggregateType<Api>> = T extends string ? CommandsOf<Api, T> : never;
+
+/** A named transaction with its body, for a batch. */
+export type NamedTransaction<Api = unknown, N = TransactionName<Api>> = N extends string
+  ? { name: N } & BodyMember<TransactionBody<Api, N>>
+  : never;

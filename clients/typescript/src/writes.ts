@@ -47,6 +47,14 @@ export interface CommandReply {
   version: Version;
 }
 
+/** The node's reply to a transaction. */
+export interface TransactionReply {
+  position: string;
+  results: CommandReply[];
+  /** With `waitMs`: whether the effects have finished. */
+  settled?: boolean;
+}
+
 export interface Accepted {
   ok: true;
   status: "accepted";
@@ -191,6 +199,13 @@ export function noteWrite(session: Session, body: unknown, timeline: string, isF
   const sequenceNumber = reply.outcome?.sequence_number ?? reply.sequence_number;
   if (isForCaller) session.gave(aggregate, sequenceNumber, timeline);
   return { ...reply, version: `${sequenceNumber}@${timeline}` };
+}
+
+/** Remembers the positions of a stored transaction, and adds the `version` of each result. */
+export function noteTransaction(session: Session, body: unknown, timeline: string): TransactionReply {
+  const reply = body as TransactionReply;
+  session.wrote(reply.position, timeline);
+  return { ...reply, results: reply.results.map((result) => noteWrite(session, result, timeline)) };
 }
 
 /** Converts the reply of a dry run. Its events are not stored, so `version` is the version before those events. */

@@ -35,6 +35,13 @@ export async function run(urls: string): Promise<void> {
   ]);
   same(!list.ok && list.rejection.code === "insufficient-funds" ? [list.rejection.index, list.rejection.balance_cents] : [], [1, 30]);
 
+  const move = (from: string, to: string, amount_cents: number) => ({ name: "MoveMoney" as const, body: { from, to, amount_cents } });
+  const moves = await db.batchTransactions([move("acme!a", "acme!b", 1), move("acme!b", "acme!a", 1), move("acme!a", "acme!b", 31), move("acme!b", "acme!a", 1)]);
+  same(
+    moves.map((it) => (it.status === "accepted" ? it.results.length : it.status === "rejected" ? it.rejection.code : it.error.code)),
+    [2, 2, "insufficient-funds", "skipped"],
+  );
+
   const results = await db.batch([
     { type: "account", id: "acme!a", command: "CloseAccount" },
     { type: "account", id: "acme!a", command: "Deposit", body: { amount_cents: 1 } },
@@ -174,6 +181,10 @@ export async function mistakes(db: Client<Api>, exact: Client<WithBigInt<Api>>, 
   await db.transaction("MoveAll", {});
   // @ts-expect-error: the payee is required
   await db.transaction("MoveMoney", { from: "a", amount_cents: 1 });
+  // @ts-expect-error: no such transaction in a batch
+  await db.batchTransactions([{ name: "MoveAll", body: {} }]);
+  // @ts-expect-error: the payee is required in a batch
+  await db.batchTransactions([{ name: "MoveMoney", body: { from: "a", amount_cents: 1 } }]);
   // @ts-expect-error: neither a command nor a condition
   await db.transaction([{ type: "account", id: "a" }]);
   // @ts-expect-error: a command of another type
