@@ -1,7 +1,7 @@
 """A client for Phalanx. Start with `connect`, or `connect_async` for asyncio."""
 
 from ._async import AsyncAggregate, AsyncClient, connect_async
-from ._commands import BatchResult
+from ._commands import BatchResult, TransactionBatchResult
 from ._errors import (
     NotAppliedError,
     PhalanxError,
@@ -32,6 +32,7 @@ from ._values import (
     SequenceNumber,
     Snapshot,
     State,
+    Transaction,
     Walk,
 )
 from ._worker import AsyncWorker, Refusal
@@ -69,6 +70,8 @@ __all__ = [
     "State",
     "Stream",
     "StreamError",
+    "Transaction",
+    "TransactionBatchResult",
     "UnknownOutcomeError",
     "View",
     "Walk",

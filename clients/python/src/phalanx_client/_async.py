@@ -10,7 +10,7 @@ from typing import Self
 import httpx
 
 from . import _commands
-from ._commands import BatchResult
+from ._commands import BatchResult, TransactionBatchResult
 from ._feed import Feeds
 from ._http import Call, Cluster, Reply, Request, segment
 from ._identity import Identity, Token
@@ -30,6 +30,7 @@ from ._values import (
     Rejected,
     SequenceNumber,
     State,
+    Transaction,
     condition,
     id_of,
 )
@@ -118,6 +119,16 @@ class AsyncClient:
         With `lasting`, the keys store rejections too, and outlast any retention. `resend` is as for `send`.
         """
         return await _commands.send_batch(self._cluster, self._positions, list(commands), lasting, resend)
+
+    async def batch_transactions(
+        self, transactions: Iterable[Transaction], *, resend: bool = False
+    ) -> list[TransactionBatchResult]:
+        """Sends up to 1,000 named transactions, and returns a result for each. Check every `ok`.
+
+        Each is atomic, but the batch is not. Those that share a participant run in order, and stop at the first
+        failure. `resend` is as for `send`.
+        """
+        return await _commands.send_transactions(self._cluster, self._positions, list(transactions), resend)
 
     async def transaction(
         self,

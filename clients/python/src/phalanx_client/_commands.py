@@ -8,7 +8,7 @@ import re
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
@@ -27,12 +27,16 @@ from ._values import (
     Rejection,
     SagaOutcome,
     SequenceNumber,
+    Transaction,
     condition,
     id_of,
 )
 
 type BatchResult = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
 """The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
+
+type TransactionBatchResult = Committed | Rejected | NotAppliedError | UnknownOutcomeError
+"""The result of one item of a batch of transactions."""
 
 # With a lasting idempotency key, the node stores these failures. They are final: an earlier attempt
 # that arrives late gets the same failure.
@@ -93,12 +97,9 @@ async def send_command(
 async def send_transaction(
     cluster: Cluster, positions: Positions, aggregates: Sequence[AggregateName], request: Request, resend: bool
 ) -> Committed | Rejected:
-    def committed(key: str, reply: Reply) -> Committed:
-        results = [_accepted(positions, key, replace(reply, body=body)) for body in reply.body["results"]]
-        positions.add(reply.body["position"])
-        return Committed(key, reply.body["position"], results, reply.replayed, reply.body.get("settled"))
-
-    return await _send(cluster, positions, aggregates, request, resend, committed)
+    return await _send(
+        cluster, positions, aggregates, request, resend, lambda key, reply: _committed(positions, key, reply)
+    )
 
 
 async def _send[T](
@@ -156,6 +157,12 @@ def _accepted(positions: Positions, key: str, reply: Reply) -> Accepted:
     )
 
 
+def _committed(positions: Positions, key: str, reply: Reply) -> Committed:
+    results = [_accepted(positions, key, replace(reply, body=body)) for body in reply.body["results"]]
+    positions.add(reply.body["position"])
+    return Committed(key, reply.body["position"], results, reply.replayed, reply.body.get("settled"))
+
+
 def _refused(
     cluster: Cluster,
     positions: Positions,
@@ -210,58 +217,91 @@ def _unknown_if_interrupted(
         raise
 
 
-@dataclass
-class _Item:
-    aggregate: tuple[str, str]
+@dataclass(eq=False)
+class _Item[T]:
+    aggregate: AggregateName | None
+    """`None` for a transaction, whose participants only the node knows."""
     key: str
     json: bytes
-    result: Accepted | Failure
+    result: T | Failure
     in_doubt: bool
     is_callers_key: bool
+    blocked_by: list[_Item[T]] = field(default_factory=list)
+    """The earlier transactions for which the node skipped this one."""
 
 
-def _batch_item(cluster: Cluster, command: Command, resend: bool) -> _Item:
-    key = make_key(command.key, resend)
-    members = item_of(command) | {"idempotency_key": key}
-    if command.occurred_at is not None:
-        members["occurred_at"] = timestamp(command.occurred_at)
+def _batch_item(cluster: Cluster, given: Command | Transaction, resend: bool) -> _Item[Any]:
+    key = make_key(given.key, resend)
+    if isinstance(given, Command):
+        members, aggregate = item_of(given), (given.aggregate_type, id_of(given.aggregate_id))
+    else:
+        members, aggregate = {"name": given.name, "body": {} if given.body is None else given.body}, None
+    members["idempotency_key"] = key
+    if given.occurred_at is not None:
+        members["occurred_at"] = timestamp(given.occurred_at)
     in_doubt = resend or key in cluster.keys_in_doubt
-    aggregate = (command.aggregate_type, id_of(command.aggregate_id))
-    return _Item(aggregate, key, encode(members), Failure("not sent"), in_doubt, command.key is not None)
+    return _Item(aggregate, key, encode(members), Failure("not sent"), in_doubt, given.key is not None)
 
 
-def _to_repeat(items: Sequence[_Item]) -> list[tuple[_Item, Failure]]:
-    """Returns the items to retry: all failed items of each aggregate whose first failure is retryable.
+def _to_repeat[T](items: Sequence[_Item[T]]) -> list[tuple[_Item[T], Failure]]:
+    """Returns the items to retry: all failed commands of each aggregate whose first failure is retryable.
 
-    Once an item fails that way, the node skips the aggregate's later items, so they must be resent too.
+    Once an item fails that way, the node skips the aggregate's later items, so they must be resent too. Likewise, a
+    skipped transaction is retried if all that blocked it are.
     """
-    first: dict[tuple[str, str], Failure] = {}
-    failed = [(item, item.result) for item in items if isinstance(item.result, Failure)]
-    return [(item, failure) for item, failure in failed if first.setdefault(item.aggregate, failure).is_retryable]
+    first: dict[AggregateName, Failure] = {}
+    repeated: dict[_Item[T], Failure] = {}
+    for item in items:
+        if isinstance(failure := item.result, Failure):
+            cause = first.setdefault(item.aggregate, failure) if item.aggregate else failure
+            if cause.is_retryable and all(blocker in repeated for blocker in item.blocked_by):
+                repeated[item] = failure
+    return list(repeated.items())
 
 
 async def send_batch(
     cluster: Cluster, positions: Positions, commands: Sequence[Command], lasting: bool, resend: bool
 ) -> list[BatchResult]:
-    items = [_batch_item(cluster, command, resend) for command in commands]
+    items: list[_Item[Accepted]] = [_batch_item(cluster, command, resend) for command in commands]
     timelines = timelines_of(command.if_match for command in commands)
     start = b'{"keys":"lasting","commands":[' if lasting else b'{"commands":['
+    return await _send_items(cluster, positions, start, items, _accepted, timelines=timelines, lasting=lasting)
+
+
+async def send_transactions(
+    cluster: Cluster, positions: Positions, transactions: Sequence[Transaction], resend: bool
+) -> list[TransactionBatchResult]:
+    items: list[_Item[Committed]] = [_batch_item(cluster, transaction, resend) for transaction in transactions]
+    return await _send_items(cluster, positions, b'{"transactions":[', items, _committed, timelines=[], lasting=False)
+
+
+async def _send_items[T](
+    cluster: Cluster,
+    positions: Positions,
+    start: bytes,
+    items: Sequence[_Item[T]],
+    read: Callable[[Positions, str, Reply], T],
+    *,
+    timelines: list[int],
+    lasting: bool,
+) -> list[T | Rejected | NotAppliedError | UnknownOutcomeError]:
+    """Sends a batch whose body begins with `start`. `read` turns the reply to an accepted item into its result."""
     call, pending = Call(cluster), items
 
-    def parse(reply: Reply) -> list[Accepted | Failure]:
+    def parse(reply: Reply) -> list[T | Failure]:
         return [
-            _accepted(positions, item.key, replace(reply, body=result["body"], replayed=result["replayed"]))
+            read(positions, item.key, replace(reply, body=result["body"], replayed=result["replayed"]))
             if result["status"] < 300
             else failure_of(result["status"], result["body"], reply.timeline)
             for item, result in zip(pending, reply.body["results"], strict=True)
         ]
 
     def is_any_stored() -> bool:
-        return call.in_doubt or any(item.in_doubt or isinstance(item.result, Accepted) for item in items)
+        return call.in_doubt or any(item.in_doubt or not isinstance(item.result, Failure) for item in items)
 
     has_callers_key = any(item.is_callers_key for item in items)
     with _unknown_if_interrupted(cluster, [item.key for item in items], is_any_stored, has_callers_key):
-        async with cluster.turn(item.aggregate for item in items):
+        async with cluster.turn(item.aggregate for item in items if item.aggregate):
             for item in items:
                 item.in_doubt |= item.key in cluster.keys_in_doubt
             while pending:
@@ -273,6 +313,8 @@ async def send_batch(
                     if isinstance(item.result, Failure):
                         is_final = lasting and item.result.code in _LASTING_CODES
                         item.in_doubt = not is_final and (item.in_doubt or item.result.is_unknown)
+                        problem = item.result.problem if item.result.code == "skipped" else None
+                        item.blocked_by = [pending[at] for at in problem.body.get("blocked_by", [])] if problem else []
                 # From here, unknown outcomes are tracked per item.
                 call.in_doubt = False
                 if not isinstance(answer, Failure):
@@ -290,11 +332,13 @@ async def send_batch(
             return _results(cluster, positions, items)
 
 
-def _results(cluster: Cluster, positions: Positions, items: Sequence[_Item]) -> list[BatchResult]:
-    retryable = {(item.aggregate, item.key) for item, _ in _to_repeat(items)}
+def _results[T](
+    cluster: Cluster, positions: Positions, items: Sequence[_Item[T]]
+) -> list[T | Rejected | NotAppliedError | UnknownOutcomeError]:
+    retryable = {item for item, _ in _to_repeat(items)}
     return [
         it.result
-        if isinstance(it.result, Accepted)
+        if not isinstance(it.result, Failure)
         else _refused(
             cluster,
             positions,
@@ -302,7 +346,7 @@ def _results(cluster: Cluster, positions: Positions, items: Sequence[_Item]) -> 
             it.result,
             in_doubt=it.in_doubt,
             is_callers_key=it.is_callers_key,
-            is_transient=it.result.is_transient or (it.aggregate, it.key) in retryable,
+            is_transient=it.result.is_transient or it in retryable,
         )
         for it in items
     ]

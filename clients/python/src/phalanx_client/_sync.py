@@ -160,6 +160,7 @@ class Client(_Wrapper[AsyncClient]):
     aggregate = _forward(AsyncClient.aggregate, Aggregate)
     view = _forward(AsyncClient.view, View)
     batch = _blocking(AsyncClient.batch)
+    batch_transactions = _blocking(AsyncClient.batch_transactions)
     transaction = _blocking(AsyncClient.transaction)
     events = _forward(AsyncClient.events, Stream)
     worker = _forward(AsyncClient.worker, Worker)

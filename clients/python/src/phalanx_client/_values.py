@@ -82,6 +82,17 @@ class Condition:
 
 
 @dataclass(frozen=True)
+class Transaction:
+    """A named transaction in a batch."""
+
+    name: str
+    body: Body | None = None
+    _: KW_ONLY
+    key: str | None = None
+    occurred_at: datetime | None = None
+
+
+@dataclass(frozen=True)
 class SagaOutcome:
     """The result of a saga: the aggregate's events after the first command, and the codes of any rejections."""
 
