@@ -6,7 +6,6 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::manifest::Variant;
 use super::module::Module;
-use super::readers::kept;
 use super::request::{Request, ScriptError, read_reply};
 use super::rules::Scripted;
 use super::state::State;
@@ -37,7 +36,7 @@ impl Scripted {
             identity: viewer.identity,
         };
         let Presented { presented } =
-            match kept::ask(&*code.script, state, |token| request(None, Some(token)))? {
+            match self.ask_for_read(state, |token| request(None, Some(token)))? {
                 Some(output) => read_reply(&output)?,
                 None => request(Some(&self.json(state)?), None).send(&*code.script)?,
             };

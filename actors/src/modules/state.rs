@@ -5,8 +5,8 @@
 //! those events.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -97,14 +97,20 @@ struct StateData {
     /// The events applied since `json` was serialized. The periodic state hash serializes the state again and clears
     /// this list, so its length stays proportional to the state's size.
     since: Vec<Event>,
-    cached: Option<Cached>,
 }
+
+/// Where an engine caches one value of a state. A state that changes gets a new slot, so whoever still has the old one
+/// cannot give it an outdated token.
+pub(super) type Slot = Mutex<Option<Cached>>;
 
 #[derive(Debug)]
 pub(crate) struct State {
     /// Identifies the module and version that created this state or its snapshot.
     pub(super) made_by: u64,
     held: Mutex<StateData>,
+    cached: Arc<Slot>,
+    /// The slot of the state that this is a clone of, until either of them changes.
+    original: Weak<Slot>,
 }
 
 impl Clone for State {
@@ -112,6 +118,8 @@ impl Clone for State {
         Self {
             made_by: self.made_by,
             held: Mutex::new(self.held.lock().clone()),
+            cached: Arc::new(Mutex::new(self.cached())),
+            original: Arc::downgrade(&self.cached),
         }
     }
 }
@@ -138,18 +146,19 @@ impl State {
         let held = StateData {
             json,
             since: Vec::new(),
-            cached: None,
         };
         Self {
             made_by,
             held: Mutex::new(held),
+            cached: Arc::default(),
+            original: Weak::new(),
         }
     }
 
     pub(super) fn source(&self, evictions: &Evictions) -> Source {
         self.forget_if_evicted(evictions);
         let held = self.held.lock();
-        match held.cached {
+        match self.cached() {
             Some(cached) => Source::Cached(cached),
             None => Source::Json(Arc::clone(&held.json), held.since.clone()),
         }
@@ -170,15 +179,19 @@ impl State {
     }
 
     pub(super) fn cached(&self) -> Option<Cached> {
-        self.held.lock().cached
+        *self.cached.lock()
+    }
+
+    pub(super) fn original_slot(&self) -> Option<Arc<Slot>> {
+        self.original.upgrade()
     }
 
     pub(super) fn set_cached(&self, cached: Option<Cached>) {
-        self.held.lock().cached = cached;
+        *self.cached.lock() = cached;
     }
 
     pub(super) fn forget_if_evicted(&self, evictions: &Evictions) {
-        self.held.lock().cached.take_if(|it| evictions.include(*it));
+        self.cached.lock().take_if(|it| evictions.include(*it));
     }
 
     pub(super) fn replace(&mut self, json: Arc<RawValue>) {
@@ -187,9 +200,9 @@ impl State {
 
     /// Records events that an engine has folded, and where it caches the result.
     pub(super) fn advance(&mut self, events: Vec<Event>, cached: Cached) {
-        let held = self.held.get_mut();
-        held.since.extend(events);
-        held.cached = Some(cached);
+        self.held.get_mut().since.extend(events);
+        self.cached = Arc::new(Mutex::new(Some(cached)));
+        self.original = Weak::new();
     }
 
     pub(super) fn json(
@@ -202,7 +215,7 @@ impl State {
             return Ok(Arc::clone(&held.json));
         }
         let mut json = None;
-        if let Some(Cached { engine, token }) = held.cached {
+        if let Some(Cached { engine, token }) = self.cached() {
             let (folded, _): (Folded, _) =
                 Request::Cached { token }.send_to(script, Some(engine))?;
             json = folded.state.map(Arc::from);

@@ -1,5 +1,6 @@
 //! The number of engine calls per command.
 
+use harness::http::Request;
 use serde_json::json;
 
 use super::bills::send_all;
@@ -197,4 +198,34 @@ fn present_and_a_transaction_take_a_large_state_from_the_engine() {
     assert_eq!(site.state("tally/p!b")["total"], 10);
     count();
     assert_eq!(site.state("tally/p!a")["total"], 31);
+}
+
+#[test]
+fn present_gets_a_large_state_once_for_all_reads_and_callers() {
+    let site = Fixture::with(|setup| {
+        (harness::load::patient(setup).set("MODULES__ENGINES", 1))
+            .set("HTTP__PRINCIPAL_HEADER", "X-User")
+    });
+    // The first event makes the state large, so its command leaves nothing in the engine.
+    let statements = "m.views = {}; t.initial.text = ''; t.presented = {};
+        t.events.Added.evolve = ({total}, {amount}) => ({total: total + amount, text: 'x'.repeat(110000)});
+        t.present = ({total}, caller) => ({total, reader: caller.principal});";
+    site.deploy("tally", &tally("tally", statements));
+    let calls_of_reads = |total: i64| {
+        ["ada", "bob", "eve", "ada"].map(|user| {
+            let read = Request::get("/v1/aggregates/tally/a").header("X-User", user);
+            let read = read.header("Phalanx-Justification", "operator");
+            let expected = json!({"total": total, "reader": user});
+            calls_of(&site, || assert_eq!(site.ok(&read)["state"], expected)) as u64
+        })
+    };
+    site.add("tally/a", 1);
+    // One call stores the state, and `present` then gets only its token.
+    assert_eq!(calls_of_reads(1), [2, 1, 1, 1]);
+    site.add("tally/a", 2);
+    assert_eq!(calls_of_reads(3)[1..], [1, 1, 1]);
+    kill_engines(&site.node);
+    assert_eq!(calls_of_reads(3), [2, 2, 1, 1]);
+    site.add("tally/a", 4);
+    assert_eq!(calls_of_reads(7)[1..], [1, 1, 1]);
 }

@@ -74,6 +74,47 @@ impl Scripted {
         }
     }
 
+    /// Like [`ask`], for a read's clone of an actor's state. If no engine has the actor's large state, one gets it, for
+    /// later reads and commands too.
+    pub(in crate::modules) fn ask_for_read<'a>(
+        &self,
+        state: &State,
+        request: impl FnOnce(u64) -> Request<'a>,
+    ) -> Result<Option<String>, ScriptError> {
+        let script = &*self.0.code.script;
+        let slot = state.original_slot();
+        let Some(slot) = slot.filter(|_| state.known_bytes() >= MIN_KEPT_BYTES) else {
+            return ask(script, state, request);
+        };
+        let known = *slot.lock();
+        let keep = || self.keep(state).inspect(|it| *slot.lock() = Some(*it));
+        let Some(cached) = known.or_else(keep) else {
+            return Ok(None);
+        };
+        let (output, engine) = request(cached.token).exchange(script, Some(cached.engine))?;
+        let Answer { not_cached, .. } = read_reply(&output)?;
+        // Another engine answers while that one is busy. And a command may just have replaced the state, so only the
+        // next read stores it again: a needless copy would crowd out other states.
+        if not_cached && engine == cached.engine {
+            slot.lock().take_if(|it| it.token == cached.token);
+        }
+        Ok((!not_cached).then_some(output))
+    }
+
+    /// Sends a state to an engine's cache.
+    fn keep(&self, state: &State) -> Option<Cached> {
+        let (json, token) = (self.json(state).ok()?, next_token());
+        let request = Request::Keep {
+            r#type: self.name(),
+            state: Some(&json),
+            token: None,
+            keep: token,
+            events: &[],
+        };
+        let (_, engine) = request.exchange(&*self.0.code.script, None).ok()?;
+        Some(Cached { engine, token })
+    }
+
     /// An object with these fields of the state, if an engine has that.
     pub(in crate::modules) fn kept_fields(
         &self,

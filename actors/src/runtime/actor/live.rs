@@ -13,6 +13,7 @@ mod residency;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use serde_json::value::RawValue;
 
 use self::claiming::Held;
 use self::effects::checked_effects;
@@ -103,8 +104,17 @@ impl Live {
         let answer = if self.folded.sequence == 0 {
             Answer::NotFound
         } else {
-            let state = match self.rules.state_json(&self.folded.state) {
-                Ok(state) => state,
+            let (rules, state) = (&*self.rules, &self.folded.state);
+            let is_presented_later = audience.is_some() && rules.is_module() && rules.presents();
+            let rendered = match is_presented_later {
+                // `present` replaces the JSON, so it is not copied. It is still fetched, or the read would have to fold
+                // all events since if the next command replaces the engine's state first.
+                true => (rules.fetch_state(state))
+                    .map(|()| (rules.state_weight(state), RawValue::NULL.to_owned())),
+                false => rules.state_json(state).map(|it| (it.get().len(), it)),
+            };
+            let (bytes, state) = match rendered {
+                Ok(rendered) => rendered,
                 Err(RuleError::Unavailable(reason)) => {
                     reply.fail(Failure::new(FailureKind::NotReady, reason));
                     return Ok(());
@@ -117,7 +127,7 @@ impl Live {
                 }
             };
             let services = shard_term.services();
-            let charge = match services.admission.charge(state.get().len()) {
+            let charge = match services.admission.charge(bytes) {
                 Ok(charge) => charge,
                 Err(exhausted) => {
                     reply.fail(overloaded(services, exhausted));
@@ -147,7 +157,7 @@ impl Live {
                 occupancy.keep_rendered(&view, state);
             }
             match audience {
-                Some(audience) if self.rules.is_module() && self.rules.presents() => {
+                Some(audience) if is_presented_later => {
                     self.present_later(shard_term, audience, view, reply);
                     return Ok(());
                 }
