@@ -307,6 +307,8 @@ pub(super) enum Request<'a> {
         meta: &'a ScriptMeta<'a>,
         #[serde(skip_serializing_if = "Option::is_none")]
         state: Option<&'a RawValue>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
     },
 }
 

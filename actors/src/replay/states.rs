@@ -44,27 +44,37 @@ pub(crate) async fn before(
     Ok(folded)
 }
 
-/// Advances `folded` past `record`, and returns the state as JSON after each of its events. The events are
-/// upcast first, which may change their number. Only the last state is shared with other readers.
+/// The states after each of a record's events. The events are upcast first, which may change their number.
+#[derive(Debug)]
+pub(crate) struct StatesAfter {
+    /// The JSON of all but the last.
+    pub(crate) earlier: Vec<Box<RawValue>>,
+    /// Only this one is shared with other readers. An engine may keep it.
+    pub(crate) last: Arc<SharedState>,
+}
+
+/// Advances `folded` past `record`.
 pub(crate) fn after_each(
     rules: &dyn Rules,
     cache: &FoldCache,
     folded: &mut Arc<SharedState>,
     record: &Record,
-) -> Result<Vec<Box<RawValue>>, LoadError> {
+) -> Result<StatesAfter, LoadError> {
     let after = cache.advance(rules, &record.stream, folded, std::slice::from_ref(record))?;
     let before = std::mem::replace(folded, after);
     let states = fold::guarded_rules(|| {
         let events = rules.decode_all(&RecordView::open(&record.bytes)?)?;
         let mut events = events.iter().flat_map(|upcast| upcast.events());
-        let last = events.next_back();
+        events.next_back();
         let (mut state, mut states) = (before.state.clone(), Vec::new());
         for event in events {
             rules.evolve(&mut state, std::slice::from_ref(event))?;
             states.push(rules.state_json(&state)?);
         }
-        states.extend(last.map(|_| rules.state_json(&folded.state)).transpose()?);
-        Ok(states)
+        Ok(StatesAfter {
+            earlier: states,
+            last: Arc::clone(folded),
+        })
     });
     states.map_err(|error| LoadError::of_code(record.first_sequence, error))
 }

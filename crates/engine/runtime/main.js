@@ -205,7 +205,18 @@ export function start(definition, cacheBytes, maxStateBytes, nextEvent, randomHe
       const found = held(request);
       return found ? { row: runner.row(request.view, found.state, request.meta) } : NOT_CACHED;
     },
-    publish: ({ publication, type, event, meta, state }) => ({ event: runner.publish(publication, type, event, meta, state) }),
+    publish(request) {
+      const { publication, type, event, meta, token } = request;
+      const found = held(request);
+      if (!found) return NOT_CACHED;
+      try {
+        return { event: runner.publish(publication, type, event, meta, found.state) };
+      } catch (error) {
+        if (token === undefined) throw error;
+        // The mapping may have tried to change the frozen state. The node then sends a copy, which is not frozen.
+        return NOT_CACHED;
+      }
+    },
   };
 
   let isReading = false;

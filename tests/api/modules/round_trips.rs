@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::bills::send_all;
 use super::engines::kill_engines;
-use super::{Modules as _, assert_refused, item, post, tally, text, two_shards};
+use super::{Modules as _, assert_refused, each, item, post, subscribe, tally, text, two_shards};
 use crate::cases::Fixture;
 
 /// The cache of an engine with 8 MiB holds fewer than twenty of these states.
@@ -228,4 +228,36 @@ fn present_gets_a_large_state_once_for_all_reads_and_callers() {
     assert_eq!(calls_of_reads(3), [2, 2, 1, 1]);
     site.add("tally/a", 4);
     assert_eq!(calls_of_reads(7)[1..], [1, 1, 1]);
+}
+
+#[test]
+fn a_publication_takes_a_large_state_from_its_engine() {
+    // A state that is sent with the call is not frozen. The amount 0 makes the mapping change its state, and 2 makes
+    // two events.
+    let mapping =
+        "t.commands.Add.decide = (_, data) => Array(data.amount || 1).fill({type: 'Added', data});
+        feed.withState = true; feed.events.added = {type: 'object'};
+        feed.on.tally.Added = ({amount}, _meta, state) => {
+          if (amount === 0) state.total += 100;
+          return {type: 'added', data: {total: state.total, sent: !Object.isFrozen(state)}};
+        };";
+    let site = serving(&format!("{LARGE} {mapping}"));
+    site.ok(&subscribe("worker", "tally_feed"));
+    let publish = |amount: i64, expected: &[(i64, bool)]| {
+        site.add("tally/a", amount);
+        let events = site.pull("worker", expected.len());
+        let data = |&(total, sent): &(i64, bool)| json!({"total": total, "sent": sent});
+        assert_eq!(
+            each(&events, "data"),
+            json!(Vec::from_iter(expected.iter().map(data)))
+        );
+    };
+    for total in 1..=5 {
+        publish(1, &[(total, false)]);
+    }
+    publish(0, &[(105, true)]);
+    publish(1, &[(6, false)]);
+    publish(2, &[(8, true), (10, false)]);
+    kill_engines(&site.node);
+    publish(1, &[(11, false)]);
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::check_exact;
+use super::{check_exact, kept};
 use crate::api::evolution::mask_newer_build;
 use crate::api::names::ShardId;
 use crate::api::projection::EventMeta;
@@ -15,9 +15,11 @@ use crate::format::record::Record;
 use crate::modules::manifest::PublicationManifest;
 use crate::modules::module::{Code, InvalidModule, VariantSchemas, describe_variants};
 use crate::modules::names::intern;
-use crate::modules::request::{EventRef, NewEvent, Request, ScriptError, ScriptMeta};
+use crate::modules::request::{EventRef, NewEvent, Request, ScriptError, ScriptMeta, read_reply};
 use crate::replay::fold::LoadError;
 use crate::replay::ports::{BoxFuture, Journal};
+use crate::replay::rules::DynState;
+use crate::replay::states::StatesAfter;
 use crate::runtime::publications::{
     JsonMapping, PublicEvent, PublicationDefinition, TombstoneMapping, UnmappedEvent,
 };
@@ -102,10 +104,47 @@ impl PublicationCode {
             event,
             meta: &ScriptMeta::from(meta),
             state,
+            token: None,
         };
+        let (output, _) = request.exchange(&*self.code.script, None)?;
+        self.public_event(&output, meta, part)
+    }
+
+    /// Like [`Self::map`], with a state that an engine keeps. Returns `None` if the mapping needs the state's JSON.
+    fn map_kept(
+        &self,
+        event: EventRef<'_>,
+        state: &DynState,
+        meta: &EventMeta<'_>,
+        part: usize,
+    ) -> Option<Result<Option<PublicEvent>, ScriptError>> {
+        // A kept state is frozen, which those of the first runtime's mappings never were.
+        if self.code.manifest.runtime < 2 || check_exact(event.data).is_err() {
+            return None;
+        }
+        let (state, script_meta) = (state.as_any().downcast_ref()?, ScriptMeta::from(meta));
+        let output = kept::ask(&*self.code.script, state, |token| Request::Publish {
+            publication: &self.manifest().reader.name,
+            r#type: meta.aggregate_type,
+            event: Some(event),
+            meta: &script_meta,
+            state: None,
+            token: Some(token),
+        });
+        let output = output.transpose()?;
+        Some(output.and_then(|it| self.public_event(&it, meta, part)))
+    }
+
+    /// Reads and checks the reply to [`Request::Publish`].
+    fn public_event(
+        &self,
+        output: &str,
+        meta: &EventMeta<'_>,
+        part: usize,
+    ) -> Result<Option<PublicEvent>, ScriptError> {
         let Published {
             event: Some(NewEvent { r#type: name, data }),
-        } = request.send(&*self.code.script)?
+        } = read_reply(output)?
         else {
             return Ok(None);
         };
@@ -161,12 +200,8 @@ impl JsonMapping for Mapping {
             let events = self.source.events(shard, record, 0);
             let events = events.map_err(|error| LoadError::of_code(sequence, error))?;
             let states = match manifest.with_state {
-                true => {
-                    self.source
-                        .states_after(journal, shard, record, state)
-                        .await?
-                }
-                false => Vec::new(),
+                true => Some((self.source.states_after(journal, shard, record, state)).await?),
+                false => None,
             };
             let source = manifest.reader.source(stream.aggregate_type());
             let mut published = Vec::new();
@@ -188,9 +223,21 @@ impl JsonMapping for Mapping {
                     principal: Some(event.principal.as_str()).filter(|name| !name.is_empty()),
                     occurred_at: event.occurred_at,
                 };
-                let given = Some(EventRef::current(&event.event_type, &event.data));
-                let state = states.get(index).map(Box::as_ref);
-                let mapped = self.code.map(given, state, &meta, part);
+                let given = EventRef::current(&event.event_type, &event.data);
+                let map = |state: Option<&RawValue>| self.code.map(Some(given), state, &meta, part);
+                let mapped = match &states {
+                    None => map(None),
+                    Some(states) if let Some(json) = states.earlier.get(index) => map(Some(json)),
+                    Some(StatesAfter { last, .. }) => {
+                        match self.code.map_kept(given, &last.state, &meta, part) {
+                            Some(mapped) => mapped,
+                            None => {
+                                let json = self.source.rules.state_json(&last.state);
+                                map(Some(&json.map_err(|it| LoadError::of_code(sequence, it))?))
+                            }
+                        }
+                    }
+                };
                 published.extend(outcome(mapped, sequence_number, part)?);
             }
             Ok(published)

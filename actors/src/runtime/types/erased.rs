@@ -4,7 +4,6 @@ use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
 use ractor::ActorCell;
-use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
 use super::{CommandSchemas, SchemaError, Sender, TypeDescription, VariantDescription};
@@ -29,7 +28,7 @@ use crate::replay::import::StreamImport;
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
 use crate::replay::rules::{RuleError, Rules};
-use crate::replay::states;
+use crate::replay::states::{self, StatesAfter};
 use crate::replay::verify::{self, StreamCheck};
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Instruction, Key, stored_views};
 use crate::runtime::audience::Audience;
@@ -323,7 +322,7 @@ impl ErasedType {
         shard: ShardId,
         record: &'a crate::format::record::Record,
         cache: &'a mut Option<AnyState>,
-    ) -> BoxFuture<'a, Result<Vec<Box<RawValue>>, LoadError>> {
+    ) -> BoxFuture<'a, Result<StatesAfter, LoadError>> {
         Box::pin(async move {
             let cached = cache
                 .take()
