@@ -42,6 +42,7 @@ export function checkGrowth(state, earlier, limit) {
   if ((native.largestBytes?.() ?? Infinity) <= limit) return;
   const weight = weightOf(state);
   if (weight <= limit || weight <= weightOf(earlier)) return;
+  // `crates/http/src/response/problem.rs` reads the limit from this text.
   throw new ContractError(
     `the state would grow to ${weight} bytes, but the limit is ${limit} (modules.max_state_bytes). Commands that do not enlarge it still work: ` +
       "remove old entries, or split it into several aggregates (docs/modules.md#large-states)",

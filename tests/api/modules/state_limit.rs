@@ -134,3 +134,21 @@ fn no_event_of_a_command_may_pass_the_limit() {
     site.add("tally/a", 10);
     assert_too_large(&add(&site, "tally/a", 10_000));
 }
+
+#[test]
+fn a_caller_who_may_not_see_a_failure_learns_the_limit_but_not_the_size() {
+    let site = Fixture::with(|setup| setup.set("MODULES__MAX_STATE_BYTES", 1000));
+    // With `present`, nobody gets the text of a failure.
+    let statements = "t.presented = {}; t.present = ({total}) => ({total}); t.initial.text = '';
+        t.events.Added.evolve = (_, {amount}) => ({total: amount, text: 'x'.repeat(amount)});";
+    site.deploy("tally", &tally("tally", statements));
+    let refused = add(&site, "tally/a", 1000);
+    assert_too_large(&refused);
+    let problem = refused.json();
+    let detail = text(&problem["detail"]);
+    for words in ["too large", "Shrink", "split it", "modules logs tally"] {
+        assert!(detail.contains(words), "{detail}");
+    }
+    let digits = String::from_iter(detail.chars().filter(char::is_ascii_digit));
+    assert_eq!(digits, "1000");
+}

@@ -45,6 +45,17 @@ fn fixed_detail(code: Code) -> Option<&'static str> {
     }
 }
 
+/// The public `detail` for a command that has hit `modules.max_state_bytes`. It omits the state's size, which tells of
+/// data that the caller may not see. Members exchange only the text that `crates/engine/runtime/weight.js` makes.
+fn state_limit_detail(cause: &str) -> Option<String> {
+    let (before, _) = cause.split_once(" (modules.max_state_bytes)")?;
+    let limit: u64 = before.rsplit_once("the limit is ")?.1.parse().ok()?;
+    Some(format!(
+        "the aggregate's state would grow too large: in bytes, the limit is {limit} (modules.max_state_bytes). Shrink \
+         the state, or split it into several aggregates"
+    ))
+}
+
 /// An error response before it is rendered.
 #[derive(Debug, Clone)]
 pub struct Problem {
@@ -70,6 +81,12 @@ impl Problem {
                 if code == Code::AggregateQuarantined && needs_newer_build(&cause) =>
             {
                 let detail = format!("an event of this aggregate cannot be read: {NEWER_BUILD}");
+                Self::public(code, detail.into()).caused_by(cause)
+            }
+            (Cow::Owned(cause), _)
+                if code == Code::ModuleFailed
+                    && let Some(detail) = state_limit_detail(&cause) =>
+            {
                 Self::public(code, detail.into()).caused_by(cause)
             }
             (Cow::Owned(cause), Some(fixed)) => Self::public(code, fixed.into()).caused_by(cause),
