@@ -1,7 +1,6 @@
 // Does work during one call for which the node would otherwise make further calls. Only a result is reported: whatever
 // throws or is refused is left to the node's own call, so that failures are the same with and without this file.
 
-import { seal } from "./json.js";
 import { receiverOf } from "./made.js";
 import { certainMismatch, isStandard } from "./schema.js";
 
@@ -41,26 +40,28 @@ export function checkEffects(runner, ownType, effects, nextEvent) {
  * @param {Runner} runner
  * @param {import("./sends.js").Send[]} commands
  * @param {Target[]} targets The transaction's participants.
- * @param {unknown[]} states Theirs. This function changes the array, and `context.sequences` too.
+ * @param {unknown[]} states Theirs, frozen by `seal`. This function changes the array, and `context.sequences` too.
  * @param {import("./transactions.js").Context} context
  * @param {NextEvent} nextEvent
  * @returns {Record<string, any>[]}
  */
 export function decideCommands(runner, commands, targets, states, { now, principal, occurredAt, sequences }, nextEvent) {
   const decisions = [];
-  for (const { type, id, command } of commands) {
-    const at = targets.findIndex((it) => it.type === type && it.id === id);
+  for (let index = 0; index < commands.length; index++) {
+    const { type, id, command } = /** @type {(typeof commands)[number]} */ (commands[index]);
+    let at = 0;
+    while (at < targets.length && (targets[at]?.id !== id || targets[at]?.type !== type)) at++;
     const sequence = sequences[at];
-    if (sequence === undefined || receiverOf(runner.module, { type, command }) === undefined || !nextEvent()) break;
+    if (sequence === undefined || !runner.hasCommand(type, command.name) || !nextEvent()) break;
     let decision;
     try {
       const context = { id, sequence, now, principal, occurredAt };
-      decision = runner.decide(type, seal(states[at], "the state"), command.name, JSON.parse(command.body), context, !runner.isCurrent);
+      decision = runner.decide(type, states[at], command.name, JSON.parse(command.body), context, !runner.isCurrent);
     } catch {
       break;
     }
     checkEffects(runner, type, decision.effects, nextEvent);
-    decisions.push(decision);
+    decisions[index] = decision;
     if (decision.events === undefined) break;
     states[at] = decision.state;
     sequences[at] = sequence + decision.events.length;

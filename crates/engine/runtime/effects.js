@@ -34,6 +34,14 @@ const KINDS = {
   transaction: { keys: ["body", ...REPLIES], read: (it) => ({ command: readTransaction(it), ...replies(it) }) },
 };
 const KIND_NAMES = Object.keys(KINDS);
+const ALLOWED_KEYS = Object.fromEntries(Object.entries(KINDS).map(([name, { keys }]) => [name, [name, ...keys]]));
+
+/** @param {object} effect */
+function kindIn(effect) {
+  let at = 0;
+  while (at < KIND_NAMES.length && !(/** @type {string} */ (KIND_NAMES[at]) in effect)) at++;
+  return KIND_NAMES[at];
+}
 
 /**
  * @param {unknown} returned What the module's `effects` or `erase` function has returned.
@@ -43,10 +51,10 @@ const KIND_NAMES = Object.keys(KINDS);
 export function readEffects(returned, event) {
   if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of effects, but returned ${kindOf(returned)}`);
   return returned.map((effect) => {
-    const name = isPlain(effect) ? KIND_NAMES.find((it) => it in effect) : undefined;
+    const name = isPlain(effect) ? kindIn(effect) : undefined;
     const kind = name && KINDS[name];
     if (!kind) throw new ContractError(`an effect must be an object with one of the keys ${KIND_NAMES.join(", ")}`);
-    return { event, action: { [name]: kind.read(fields(effect, `the effect \`${name}\``, [name, ...kind.keys])) } };
+    return { event, action: { [name]: kind.read(fields(effect, `the effect \`${name}\``, ALLOWED_KEYS[name] ?? [])) } };
   });
 }
 

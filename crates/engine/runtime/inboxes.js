@@ -2,7 +2,7 @@
 
 import { ContractError, fields, isPlain, kindOf, parseExactly, parseJson, pointerTo, text } from "./json.js";
 import { checkMade } from "./made.js";
-import { isId, readSend, readTransaction } from "./sends.js";
+import { SEND_KEYS, isId, readSend, readTransaction } from "./sends.js";
 import { VALUE_TAKEN } from "./unique.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
@@ -140,7 +140,7 @@ function mapBody(runner, name, body, headers, defaultId) {
  * @returns {import("./sends.js").Send}
  */
 function readMapped(sent) {
-  if (!isPlain(sent) || sent.transaction === undefined) return readSend(sent, ["retryable"]);
+  if (!isPlain(sent) || sent.transaction === undefined) return readSend(sent, [...SEND_KEYS, "retryable"]);
   // This target is a placeholder. The node replaces it with the aggregate that stores the idempotency key.
   return { type: "_transaction", id: "inbox", command: readTransaction(fields(sent, "a transaction", ["transaction", "body", "retryable"])) };
 }

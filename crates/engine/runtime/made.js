@@ -6,6 +6,7 @@ import { clockReadings } from "./clock.js";
 import { ContractError, own } from "./json.js";
 import { isStandard, validate } from "./schema.js";
 import { transactionIn } from "./sends.js";
+import { shortcutOf } from "./shortcuts.js";
 
 /** @typedef {{name: string, body: string}} Command */
 /** @typedef {{type: string, command: Command, field?: string | null}} Made The node fills in a reply's `field`. */
@@ -48,6 +49,7 @@ export function inspectMade(module, made) {
   if (schema === undefined) return { isValid: false };
   const body = JSON.parse(made.command.body);
   if (made.field) body[made.field] = "rejected";
+  if (shortcutOf(schema)?.(body) !== undefined) return { isValid: true };
   const readings = clockReadings();
   const checked = validate(schema, body);
   const isValid = isStandard(schema) && (!checked.invalid || clockReadings() !== readings);

@@ -155,14 +155,16 @@ export function start(definition, cacheBytes, maxStateBytes, nextEvent, randomHe
         const found = /** @type {(number | null)[]} */ (tokens).map((token, at) => (token === null ? { state: states[at] } : cache.get(token)));
         if (found.includes(undefined)) return NOT_CACHED;
         states = found.map((it) => it?.state);
-      }
+      } else states = states.slice();
       // The transaction's `decide` gets `context.sequences`, and may change it.
-      const untouched = { ...context, sequences: [...context.sequences] };
+      const { now, principal, occurredAt } = context;
+      const untouched = { now, principal, occurredAt, sequences: context.sequences.slice() };
       runner.step = OWN_STEP;
       const reply = transact(runner, transaction, states, body, context, trims);
       if (targets === undefined || reply.commands === undefined) return reply;
       runner.step = 0;
-      return { ...reply, decisions: decideCommands(runner, reply.commands, targets, [...states], untouched, nextEvent) };
+      reply.decisions = decideCommands(runner, reply.commands, targets, states, untouched, nextEvent);
+      return reply;
     },
     receive: ({ inbox, json, headers, defaultId }) => receive(runner, inbox, json, headers, defaultId),
     consume: ({ inbox, record, headers, defaultId }) => consume(runner, inbox, readRecord(record), headers, defaultId),

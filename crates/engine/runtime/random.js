@@ -24,14 +24,14 @@ export class Random {
 
   /**
    * Calls the `decide` of a command or a transaction, with `uuid` and `randomHex` in its context.
-   * @param {import("./reads.js").Hook} decide
-   * @param {Record<string, any>} definition
+   * @param {import("./prepared.js").Decider} decider
    * @param {unknown} state
    * @param {unknown} body
    * @param {object} context
    * @returns {unknown}
    */
-  decide(decide, definition, state, body, context) {
+  decide({ decide, definition, takesContext }, state, body, context) {
+    if (!takesContext) return decide.call(definition, state, body, context);
     this.#isDeciding = true;
     try {
       return decide.call(definition, state, body, Object.freeze(Object.defineProperties(context, this.#methods)));

@@ -25,7 +25,7 @@ const ROW_NEEDED = new Error("the row has yet to be loaded; the handler will run
  * @param {Record<string, any>} view
  * @returns {string[]}
  */
-export function nullableColumns(view) {
+function nullableColumns(view) {
   return Object.keys(view.columns).filter((column) => view.columns[column].nullable);
 }
 
@@ -103,7 +103,7 @@ export function splitAddress(address) {
 const layouts = new WeakMap();
 
 /** @param {Record<string, any>} table */
-function layoutOf(table) {
+export function layoutOf(table) {
   let layout = layouts.get(table);
   if (!layout) layouts.set(table, (layout = { columns: Object.keys(table.columns).sort(), nullable: nullableColumns(table) }));
   return layout;

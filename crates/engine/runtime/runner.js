@@ -9,9 +9,10 @@ import { doubtfulTimeMessage, hasDoubtfulTime, readEffects } from "./effects.js"
 import { ContractError, fields, isPlain, kindOf, own, seal, sealObject, text } from "./json.js";
 import { checkEffect } from "./made.js";
 import { embeddedMismatch } from "./older.js";
+import { PreparedType, prepareDecider } from "./prepared.js";
 import { Random } from "./random.js";
 import { Reads } from "./reads.js";
-import { Tables, nullableColumns, storedRow } from "./rows.js";
+import { Tables, layoutOf, storedRow } from "./rows.js";
 import { conform, isStandard, validate, violation } from "./schema.js";
 import { checkState } from "./states.js";
 import { isChangedInPlace, isEqual, isValidData, originalBody, validData } from "./unchanged.js";
@@ -28,6 +29,8 @@ import { MAX_STATE_BYTES, checkGrowth } from "./weight.js";
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
 /** @typedef {{id: string, time: number}} Meta */
 /** @typedef {import("./rows.js").Change} Change */
+/** @typedef {import("./prepared.js").Decider} Decider */
+/** @typedef {import("./prepared.js").EventType} EventType */
 /**
  * What a command's schema has done to its body.
  * @typedef {object} Passed
@@ -46,6 +49,10 @@ export class Runner {
   #hook = "";
   /** The index of the event that is being folded. */
   step = 0;
+  /** @type {Record<string, PreparedType>} */
+  #types = Object.create(null);
+  /** @type {Record<string, Decider>} */
+  #transactions = Object.create(null);
 
   /**
    * Time zone lookups are forbidden in `evolve`. `replaysWithZones` allows them while stored events are replayed.
@@ -81,6 +88,16 @@ export class Runner {
     this.#hook = hook;
   }
 
+  /** @type {(type: string, name: string) => boolean} */
+  hasCommand(type, name) {
+    return this.#types[type]?.commands[name] !== undefined || own(own(this.module.aggregates, type)?.commands, name) !== undefined;
+  }
+
+  /** @param {string} name */
+  transaction(name) {
+    return (this.#transactions[name] ??= prepareDecider(this.module.transactions[name], this.reads));
+  }
+
   /**
    * Validates a command, decides it, folds its events and collects their effects.
    * @param {string} type
@@ -93,46 +110,53 @@ export class Runner {
    *   In the last case it also has `unique` if the command changes the aggregate's unique values.
    */
   decide(type, state, name, body, context, trims = false) {
-    return withClock(context.now, () => this.#decide(type, state, name, body, context, trims));
+    return withClock(context.now, () => this.#decide(this.#types[type] ?? this.#prepare(type), state, name, body, context, trims));
   }
 
-  /** @type {Runner["decide"]} */
-  #decide(type, state, name, body, context, trims = false) {
-    const aggregate = this.module.aggregates[type];
-    const command = aggregate.commands[name];
-    const original = originalBody(aggregate, command, body);
-    this.enter(type, name, "schema");
-    const checked = validate(command.schema, body);
-    if (checked.invalid) return checked;
-    const valid = original && validData(original, checked.value);
-    const isInPlace = original !== undefined && valid === undefined && isChangedInPlace(original, body);
-    const read = valid ? checked : finishBody(command.schema, body, checked.value, trims);
-    if (read.invalid) return read;
+  /** @param {string} type */
+  #prepare(type) {
+    return (this.#types[type] = new PreparedType(type, this.module.aggregates[type], this.reads));
+  }
+
+  /** @type {(type: PreparedType, earlier: unknown, name: string, body: unknown, context: Context, trims: boolean) => Record<string, any>} */
+  #decide(type, earlier, name, body, context, trims) {
+    const aggregate = type.definition;
+    this.enter(type.name, name, "schema");
+    const command = type.commands[name] ?? type.prepareCommand(name);
+    let value = command.shortcut?.(body);
+    /** @type {Passed} */
+    let passed;
+    if (value === undefined) {
+      const read = passBody(aggregate, command.definition, body, trims);
+      if (read.invalid) return read;
+      ({ value, passed } = read);
+    } else passed = { schema: command.definition.schema, body, value, valid: undefined };
     this.#hook = "decide";
-    const outcome = this.random.decide(this.reads.checked(command.decide), command, state, read.value, context);
+    const outcome = this.random.decide(command, earlier, value, context);
     if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
-    const passed = { schema: command.schema, body: isInPlace ? undefined : body, value: checked.value, valid };
-    const events = outcome.map((event) => this.#newEvent(aggregate, event, passed));
+    /** @type {Event[]} */
+    const events = [];
+    for (let index = 0; index < outcome.length; index++) events[index] = this.#newEvent(type, outcome[index], passed);
     const effects = [];
-    const earlier = state;
+    let state = earlier;
     for (let index = 0; index < events.length; index++) {
-      const event = /** @type {Event} */ (events[index]);
-      state = this.#evolve(type, state, event.type, event.data, true);
+      const { type: eventName, data } = /** @type {Event} */ (events[index]);
+      const event = /** @type {EventType} */ (type.events[eventName]);
+      this.enter(type.name, eventName, "evolve");
+      state = evolved(event.evolve, event.definition, state, data, true, false);
       // Check after each event, because a replay may serialize the state between two events of one command.
       checkGrowth(state, earlier, this.maxStateBytes);
-      const definition = aggregate.events[event.type];
-      if (definition.effects === undefined) continue;
+      if (event.effects === undefined) continue;
       this.#hook = "effects";
-      const after = Object.freeze({ ...context, sequence: context.sequence + index + 1 });
-      const returned = this.reads.checked(definition.effects).call(definition, state, event.data, after);
+      const returned = event.effects.call(event.definition, state, data, Object.freeze({ ...context, sequence: context.sequence + index + 1 }));
       if (returned === undefined && !this.isCurrent) continue;
-      for (const effect of this.#effects(type, returned, index, context.now)) effects.push(effect);
+      for (const effect of this.#effects(type.name, returned, index, context.now)) effects.push(effect);
     }
     if (aggregate.state !== undefined && events.length > 0 && this.module.api >= 3) {
-      this.enter(type, "", "state");
+      this.enter(type.name, "", "state");
       checkState(aggregate, state, earlier, events, name);
     }
-    const unique = aggregate.unique !== undefined && events.length > 0 && uniqueChange(this, type, earlier, state, context);
+    const unique = aggregate.unique !== undefined && events.length > 0 && uniqueChange(this, type.name, earlier, state, context);
     return unique ? { events, effects, state, unique } : { events, effects, state };
   }
 
@@ -168,20 +192,23 @@ export class Runner {
   }
 
   /**
-   * @param {Record<string, any>} aggregate
+   * @param {PreparedType} owner
    * @param {unknown} returned
    * @param {Passed} [passed] Set if a command has made the event. A replay gets none of a command's checks.
    * @returns {Event}
    */
-  #newEvent(aggregate, returned, passed = undefined) {
+  #newEvent(owner, returned, passed = undefined) {
     const event = fields(returned, "an event", EVENT_KEYS);
     const type = text(event.type, "`type` of an event");
-    const definition = own(aggregate.events, type);
-    if (definition === undefined) throw new ContractError(`\`${type}\` is not declared in \`events\``);
-    if (definition.replace !== undefined) throw new ContractError(`the event \`${type}\` is retired`);
+    const prepared = owner.events[type] ?? owner.prepareEvent(type);
+    if (prepared === undefined) {
+      throw new ContractError(own(owner.definition.events, type) ? `the event \`${type}\` is retired` : `\`${type}\` is not declared in \`events\``);
+    }
+    const { definition, subject } = prepared;
     const given = event.data ?? {};
     if (passed?.valid !== undefined && isValidData(passed.valid, type, given)) return { type, data: passed.valid.data };
-    const subject = `the event \`${type}\``;
+    const plain = passed && prepared.shortcut?.(given);
+    if (plain !== undefined) return { type, data: seal(plain, subject, true) };
     const kept = conform(definition.schema, given, subject);
     const data = sealObject(kept, subject, passed !== undefined);
     if (passed === undefined) return { type, data };
@@ -211,23 +238,6 @@ export class Runner {
   }
 
   /**
-   * @param {string} type
-   * @param {unknown} state
-   * @param {string} name
-   * @param {unknown} data
-   * @returns {unknown}
-   */
-  #evolve(type, state, name, data, isNew = false) {
-    const allowsZones = !isNew && this.replaysWithZones;
-    this.enter(type, name, "evolve");
-    const definition = this.module.aggregates[type].events[name];
-    const evolve = isNew ? this.reads.checked(definition.evolve) : definition.evolve;
-    const next = withClock(null, () => evolve.call(definition, state, data), allowsZones);
-    if (next === undefined) throw new ContractError("the function must return the next state, but returned undefined");
-    return seal(next, "the state", isNew);
-  }
-
-  /**
    * Upcasts a stored event to this module version. A missing `version` means the current one.
    * @param {string} type
    * @param {StoredEvent} stored
@@ -245,7 +255,7 @@ export class Runner {
       const version = stated ?? own(own(stored.pins, stored.type), name) ?? current;
       if (!Number.isInteger(version) || version < 1 || version > current) throw new ContractError(`the event \`${name}\` has no version ${version}`);
       if (version === current && definition?.replace === undefined) {
-        return [withClock(stored.meta?.time ?? 0, () => this.#newEvent(aggregate, { type: name, data }))];
+        return [withClock(stored.meta?.time ?? 0, () => this.#newEvent(this.#types[type] ?? this.#prepare(type), { type: name, data }))];
       }
       return this.upcast(type, { ...stored, type: name, data, version }, [...(replaced ?? []), stored.type]);
     });
@@ -307,7 +317,8 @@ export class Runner {
           this.enter(type, name, "reconsider");
           data = sealObject(withAnyClock(() => definition.reconsider(state, data)) ?? data, "the result");
         }
-        state = this.#evolve(type, state, name, data);
+        this.enter(type, name, "evolve");
+        state = evolved(definition.evolve, definition, state, data, false, this.replaysWithZones);
       }
     }
     return state;
@@ -403,7 +414,7 @@ export class Runner {
     if (row === null) return null;
     // Treating `undefined` as null would silently empty the view if the author of `row` forgot a `return`.
     if (row === undefined) throw new ContractError("the function must return a row or null, but returned undefined");
-    return { [view.key]: meta.id, ...storedRow(row, nullableColumns(view), this.module.api) };
+    return { [view.key]: meta.id, ...storedRow(row, layoutOf(view).nullable, this.module.api) };
   }
 
   /**
@@ -432,4 +443,33 @@ export class Runner {
     const subject = `the public event \`${publicType}\``;
     return { type: publicType, data: sealObject(conform(publication.events[publicType], mapped.data ?? {}, subject), subject) };
   }
+}
+
+/**
+ * Runs an event's `evolve`, and seals the next state.
+ * @type {(evolve: Function, definition: object, state: unknown, data: unknown, isNew: boolean, allowsZones: boolean) => unknown}
+ */
+function evolved(evolve, definition, state, data, isNew, allowsZones) {
+  const next = withClock(null, () => evolve.call(definition, state, data), allowsZones);
+  if (next === undefined) throw new ContractError("the function must return the next state, but returned undefined");
+  return seal(next, "the state", isNew);
+}
+
+/**
+ * Passes a command's body through its schema.
+ * @param {Record<string, any>} aggregate
+ * @param {Record<string, any>} command
+ * @param {unknown} body
+ * @param {boolean} trims
+ * @returns {{value: unknown, passed: Passed, invalid?: undefined} | {invalid: import("./schema.js").Mismatch}}
+ */
+function passBody(aggregate, command, body, trims) {
+  const original = originalBody(aggregate, command, body);
+  const checked = validate(command.schema, body);
+  if (checked.invalid) return checked;
+  const valid = original && validData(original, checked.value);
+  const isInPlace = original !== undefined && valid === undefined && isChangedInPlace(original, body);
+  const read = valid ? checked : finishBody(command.schema, body, checked.value, trims);
+  if (read.invalid) return read;
+  return { value: read.value, passed: { schema: command.schema, body: isInPlace ? undefined : body, value: checked.value, valid } };
 }

@@ -10,6 +10,7 @@ import { ContractError, fields, kindOf, sealObject, text } from "./json.js";
  * `actors/src/format/effects/transactions.rs`.
  */
 const TRANSACTION = "transaction:";
+export const SEND_KEYS = ["send", "id", "command", "body"];
 
 /**
  * Whether a value can be used as an id. Integers can, because other systems often use numeric ids: 7 stands for "7".
@@ -27,19 +28,21 @@ export function isId(value) {
  * @returns {Target}
  */
 export function readTarget(type, id, subject) {
+  if (typeof type === "string" && typeof id === "string" && type.isWellFormed()) return { type, id: id.toWellFormed() };
   if (!isId(id)) throw new ContractError(`\`id\` of ${subject} must be a string or a whole number, but is ${kindOf(id)}`);
   return { type: text(type, `the type of ${subject}`), id: String(id).toWellFormed() };
 }
 
 /**
  * @param {unknown} returned
- * @param {string[]} otherKeys Additional allowed keys.
+ * @param {string[]} keys The allowed keys.
  * @returns {Send}
  */
-export function readSend(returned, otherKeys = []) {
-  const it = fields(returned, "a command", ["send", "id", "command", "body", ...otherKeys]);
+export function readSend(returned, keys = SEND_KEYS) {
+  const it = fields(returned, "a command", keys);
   const command = readCommand(text(it.command, "`command`"), it.body);
-  return { ...readTarget(it.send, it.id, `the target of \`${command.name}\``), command };
+  const { type, id } = readTarget(it.send, it.id, `the target of \`${command.name}\``);
+  return { type, id, command };
 }
 
 /**

@@ -7,6 +7,7 @@ import { equals, lostFields } from "./declared.js";
 import { JsonChecks } from "./json-checks.js";
 import { ContractError } from "./json.js";
 import { describedIfPossible, mismatchOf, runStandard } from "./schema.js";
+import { shortcutOf } from "./shortcuts.js";
 
 /** @typedef {import("./changes.js").Check} Check */
 
@@ -30,8 +31,17 @@ const validArrays = new WeakMap();
  */
 export function standardCheck(schema) {
   let check = checks.get(schema);
-  if (check === undefined) checks.set(schema, (check = build(schema)));
+  if (check === undefined) checks.set(schema, (check = withShortcut(shortcutOf(schema), build(schema))));
   return check;
+}
+
+/**
+ * Only a primitive takes the shortcut, which would read all of an object.
+ * @type {(shortcut: import("./shortcuts.js").Shortcut | undefined, check: Check) => Check}
+ */
+function withShortcut(shortcut, check) {
+  if (shortcut === undefined) return check;
+  return (value, other, found) => void ((typeof value === "object" || shortcut(value) === undefined) && check(value, other, found));
 }
 
 /**
@@ -42,7 +52,7 @@ function build(schema) {
   const bare = fieldsOf(schema);
   if (bare) return only(isObject, objectCheck(bare, undefined), schema);
   const parts = schema._zod && zodCheck(schema, schema._zod.def);
-  if (!parts) return withShortcut(schema._zod?.def, wholeCheck(schema));
+  if (!parts) return wholeCheck(schema);
   return schema._zod.def.checks?.length > 0 ? refined(schema, parts) : parts;
 }
 
@@ -191,22 +201,6 @@ function refined(schema, parts) {
       addIssues(schema, value, found);
     }
   };
-}
-
-/**
- * Accepts the commonest values without calling zod, which would take longer than the rest of the check.
- * @type {(def: Record<string, any> | undefined, check: Check) => Check}
- */
-function withShortcut({ type, format, checks: rules = [], check: own } = {}, check) {
-  if ((type === "string" || type === "boolean") && rules.length === 0 && !own) {
-    return (value, other, found) => void (typeof value !== type && check(value, other, found));
-  }
-  /** @type {Record<string, any>[]} */
-  const limits = rules.map((/** @type {any} */ it) => it._zod.def);
-  if (format !== "safeint" || !limits.every((it) => it.check === "greater_than" || it.check === "less_than")) return check;
-  const above = Math.max(...limits.filter((it) => it.check === "greater_than").map((it) => it.value));
-  const below = Math.min(...limits.filter((it) => it.check === "less_than").map((it) => it.value));
-  return (value, other, found) => void (!(Number.isSafeInteger(value) && value > above && value < below) && check(value, other, found));
 }
 
 /**

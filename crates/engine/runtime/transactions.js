@@ -10,6 +10,18 @@ import { isId, readSend, readTarget } from "./sends.js";
 /** @typedef {import("./sends.js").Target} Target */
 /** @typedef {{now: number, principal: string | null, occurredAt: number | null, sequences: number[]}} Context */
 
+const PARTICIPANT_KEYS = ["type", "id"];
+
+/**
+ * Like `Array.from` with a function, which QuickJS takes far longer for.
+ * @type {<T>(items: unknown[], read: (item: unknown) => T) => T[]}
+ */
+function readEach(items, read) {
+  const all = [];
+  for (let at = 0; at < items.length; at++) all[at] = read(items[at]);
+  return all;
+}
+
 /**
  * @param {Runner} runner
  * @param {string} name
@@ -19,26 +31,34 @@ import { isId, readSend, readTarget } from "./sends.js";
  * @returns {{invalid?: Mismatch | undefined, participants: Target[]}}
  */
 export function participants(runner, name, body, now, isInvalid = false) {
-  const transaction = runner.module.transactions[name];
-  runner.enter(`the transaction ${name}`, "", "schema");
-  const checked = withClock(now, () => readBody(transaction.schema, body, true));
-  runner.enter(`the transaction ${name}`, "", "participants");
+  const owner = `the transaction ${name}`;
+  runner.enter(owner, "", "schema");
+  const prepared = runner.transaction(name);
+  const transaction = prepared.definition;
+  const checked = bodyOf(prepared, body, now, true);
+  runner.enter(owner, "", "participants");
   if (checked.invalid || isInvalid) return { invalid: checked.invalid, participants: participantsOfInvalid(transaction, body) };
   const returned = transaction.participants(checked.value);
   if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of {type, id}, but returned ${kindOf(returned)}`);
-  return { participants: Array.from(returned, readParticipant) };
+  return { participants: readEach(returned, readParticipant) };
+}
+
+/** @type {(transaction: import("./prepared.js").Decider, body: unknown, now: number, trims: boolean) => ReturnType<typeof readBody>} */
+function bodyOf({ definition, shortcut }, body, now, trims) {
+  const value = shortcut?.(body);
+  return value === undefined ? withClock(now, () => readBody(definition.schema, body, trims)) : { value };
 }
 
 /**
  * Tries to find the participants even though the body is invalid. The request may be a retry of one that an earlier
  * module version accepted, in which case the participants have stored the original reply.
- * @param {{participants: (body: unknown) => {id: unknown}[]}} transaction
+ * @param {Record<string, any>} transaction
  * @param {unknown} body
  * @returns {Target[]}
  */
 function participantsOfInvalid(transaction, body) {
   try {
-    return transaction.participants(body).filter((it) => isId(it.id)).map(readParticipant);
+    return transaction.participants(body).filter((/** @type {{id: unknown}} */ it) => isId(it.id)).map(readParticipant);
   } catch {
     // The module's `participants` function may throw on an invalid body. The client then gets the schema violation.
     return [];
@@ -47,29 +67,29 @@ function participantsOfInvalid(transaction, body) {
 
 /** @param {unknown} returned */
 function readParticipant(returned) {
-  const { type, id } = fields(returned, "a participant", ["type", "id"]);
+  const { type, id } = fields(returned, "a participant", PARTICIPANT_KEYS);
   return readTarget(type, id, "a participant");
 }
 
 /**
  * @param {Runner} runner
  * @param {string} name
- * @param {unknown[]} states One for each entry that `participants` has returned.
+ * @param {unknown[]} states One for each entry that `participants` has returned. Before `decide`, this function seals them in place.
  * @param {unknown} body
  * @param {Context} context
  * @param {boolean} trims As for `readBody`.
  * @returns {Record<string, any>} `invalid`, `rejection` or `commands`.
  */
 export function transact(runner, name, states, body, context, trims) {
-  const transaction = runner.module.transactions[name];
-  runner.enter(`the transaction ${name}`, "", "schema");
-  const checked = withClock(context.now, () => readBody(transaction.schema, body, trims));
+  const owner = `the transaction ${name}`;
+  runner.enter(owner, "", "schema");
+  const prepared = runner.transaction(name);
+  const checked = bodyOf(prepared, body, context.now, trims);
   if (checked.invalid) return checked;
-  runner.enter(`the transaction ${name}`, "", "decide");
-  const sealed = states.map((state, index) => seal(state, `the state of participant ${index}`));
-  const decide = runner.reads.checked(transaction.decide);
-  const outcome = withClock(context.now, () => runner.random.decide(decide, transaction, sealed, checked.value, context));
-  if (Array.isArray(outcome)) return { commands: Array.from(outcome, (it) => readSend(it)) };
-  if (isPlain(outcome) && outcome.rejection !== undefined) return { rejection: runner.rejection(transaction, outcome) };
+  runner.enter(owner, "", "decide");
+  for (let at = 0; at < states.length; at++) states[at] = seal(states[at], `the state of participant ${at}`);
+  const outcome = withClock(context.now, () => runner.random.decide(prepared, states.slice(), checked.value, context));
+  if (Array.isArray(outcome)) return { commands: readEach(outcome, readSend) };
+  if (isPlain(outcome) && outcome.rejection !== undefined) return { rejection: runner.rejection(prepared.definition, outcome) };
   throw new ContractError(`the function must return an array of commands or {rejection}, but returned ${kindOf(outcome)}`);
 }
