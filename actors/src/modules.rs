@@ -41,5 +41,5 @@ pub use self::request::{Script, ScriptCall, ScriptError};
 pub(crate) use self::revision::not_installed;
 pub use self::revision::{Conflict, Revision, Revisions, ViewVersion};
 pub(crate) use self::rules::Scripted;
-pub(crate) use self::transactions::TransactionCode;
+pub(crate) use self::transactions::{ModuleTransaction, TransactionCode};
 pub use crate::replay::rules::RuleError;

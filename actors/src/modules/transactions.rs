@@ -1,36 +1,33 @@
 //! Runs a module's named transaction. Its `participants` function lists the aggregates, and its `decide` function
 //! turns their states into commands. Those commands then run as they do in a Rust transaction.
 
+mod decision;
+
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use serde_json::{Map, Value};
 
+pub(crate) use self::decision::ModuleTransaction;
+pub(super) use self::decision::TransactionContext;
 use super::batches::Batched;
-use super::commands::{Command, LARGE_STATE_BYTES, trim};
 use super::converter::Converter;
 use super::manifest::TransactionManifest;
 use super::module::{Code, InvalidModule, VariantSchemas, check_rejections, describe_variants};
 use super::names::intern;
-use super::request::{Invalid, Request, ScriptError, Sent, read_reply};
+use super::request::{Invalid, Request, ScriptError, read_reply};
 use super::revision::Revisions;
 use super::rules::read_object;
-use super::state::State;
 use crate::api::layout::Layout;
 use crate::api::names::StreamName;
-use crate::api::request::{Answer, Failure};
+use crate::api::request::Failure;
 use crate::api::transaction::members::{self, InvalidTransaction};
-use crate::api::transaction::{Abort, MAX_ITEMS, Participants, Tx, stream_name};
-use crate::format::effects::JsonCommand;
+use crate::api::transaction::{MAX_ITEMS, Participants, stream_name};
 use crate::format::variant::{self, Mismatch};
 use crate::runtime::types::{
-    Decide, ErasedType, Prepared, Sender, TransactionDescription, TypeRegistry, malformed,
+    Decide, ErasedType, Prepared, TransactionDescription, TypeRegistry, malformed,
 };
-
-/// The step of a failure in the transaction's own functions. Must match `runtime/main.js`.
-const OWN_STEP: usize = 1;
 
 #[derive(Debug)]
 pub(crate) struct TransactionCode {
@@ -38,15 +35,6 @@ pub(crate) struct TransactionCode {
     pub(crate) description: TransactionDescription,
     body: VariantSchemas,
     rejections: VariantSchemas,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct TransactionContext<'a> {
-    now: i64,
-    principal: Option<&'a str>,
-    occurred_at: Option<i64>,
-    sequences: Vec<u64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -69,18 +57,6 @@ struct Participant {
     kind: Arc<ErasedType>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Decided {
-    #[serde(rename = "notCached")]
-    not_cached: bool,
-    invalid: Option<Invalid>,
-    rejection: Option<Rejection>,
-    commands: Vec<Sent>,
-    /// The replies to the first few commands, which the engine has decided in the same call.
-    decisions: Vec<Box<RawValue>>,
-}
-
 /// A request's body, before its participants are known.
 struct Body {
     /// The raw JSON, because re-serializing may change a float's last digit.
@@ -89,13 +65,6 @@ struct Body {
     violation: Option<Mismatch>,
     /// Whether its undeclared fields are dropped, and not refused.
     trims: bool,
-}
-
-#[derive(Debug, Deserialize)]
-struct Rejection {
-    code: String,
-    detail: String,
-    fields: Map<String, Value>,
 }
 
 impl TransactionCode {
@@ -207,9 +176,14 @@ impl TransactionCode {
             };
         }
         let (streams, participants) = self.resolve(types, named.participants, layout)?;
-        let this = Arc::clone(self);
-        let decide: Decide =
-            Box::new(move |tx: &mut Tx<'_>| this.decide(tx, &participants, &body, trims));
+        let transaction = ModuleTransaction {
+            code: Arc::clone(self),
+            participants,
+            body,
+            trims,
+            batched: None,
+        };
+        let decide = Decide::Module(Box::new(transaction));
         Ok(Prepared::new(streams, Ok(decide)))
     }
 
@@ -239,150 +213,6 @@ impl TransactionCode {
             });
         }
         Ok((distinct.finish(layout)?, participants))
-    }
-
-    fn decide(
-        &self,
-        tx: &mut Tx<'_>,
-        participants: &[Participant],
-        body: &RawValue,
-        trims: bool,
-    ) -> Result<(), Abort<Box<Answer>>> {
-        let decided = self
-            .call_decide(tx, participants, body, trims)
-            .map_err(|it| tx.fail(it))?;
-        if let Some(rejection) = decided.rejection {
-            return Err(Abort(Some(Box::new(self.answer(rejection)))));
-        }
-        let mut decisions = decided.decisions.into_iter();
-        for sent in &decided.commands {
-            let Participant { index, kind, .. } = self
-                .recipient(participants, sent)
-                .map_err(|it| tx.fail(it))?;
-            let JsonCommand { name, body } = &sent.command;
-            let sender = match self.code.makes_loose_bodies() {
-                true => Sender::Program,
-                false => Sender::Client,
-            };
-            let checked = kind.check_schema(name, body.as_bytes(), sender);
-            let mut parsed = checked.and_then(|()| kind.rules.parse_command(name, body.as_bytes()));
-            if let Ok(command) = &mut parsed
-                && self.code.makes_loose_bodies()
-            {
-                trim(command);
-            }
-            let command = parsed
-                .as_mut()
-                .ok()
-                .and_then(|it| it.downcast_mut::<Command>());
-            if let (Some(decision), Some(command)) = (decisions.next(), command) {
-                command.decided = Some(decision);
-            }
-            tx.send_parsed(*index, name, parsed)?;
-        }
-        Ok(())
-    }
-
-    fn call_decide(
-        &self,
-        tx: &Tx<'_>,
-        participants: &[Participant],
-        body: &RawValue,
-        trims: bool,
-    ) -> Result<Decided, Failure> {
-        let members = tx.members();
-        let sequences = participants
-            .iter()
-            .map(|it| members.sequence_number(it.index));
-        let context = TransactionContext {
-            now: tx.now().as_millisecond(),
-            principal: tx.principal(),
-            occurred_at: tx.occurred_at().map(Timestamp::as_millisecond),
-            sequences: sequences.collect(),
-        };
-        // A large state is cached in an engine. The first such engine decides, and gets only the other states.
-        let cached = |it: &Participant| members.state(it.index).downcast_ref::<State>()?.cached();
-        let mut engine = participants.iter().find_map(cached).map(|it| it.engine);
-        let decided = loop {
-            let token = |it| {
-                cached(it)
-                    .filter(|it| Some(it.engine) == engine)
-                    .map(|it| it.token)
-            };
-            let tokens = Vec::from_iter(participants.iter().map(token));
-            let states = participants.iter().zip(&tokens).map(|(it, token)| {
-                token
-                    .is_none()
-                    .then(|| members.state_json(it.index))
-                    .transpose()
-            });
-            let states = states.collect::<Result<Vec<_>, _>>()?;
-            let call = |decides_commands: bool| {
-                let request = Request::Transact {
-                    transaction: self.description.name,
-                    states: &states,
-                    tokens: engine.map(|_| tokens.as_slice()),
-                    body,
-                    context: &context,
-                    targets: decides_commands
-                        .then(|| participants.iter().map(|it| &it.target).collect()),
-                    trims,
-                };
-                request.send_to::<Decided>(&*self.code.script, engine)
-            };
-            let is_small = |state: &RawValue| state.get().len() < LARGE_STATE_BYTES;
-            let decides_commands = states.iter().all(|it| it.as_deref().is_some_and(is_small));
-            let (decided, _) = match call(decides_commands) {
-                // A command may have exceeded a limit. It must fail in a call of its own, so that the answer names it.
-                Err(ScriptError::Failed { step, .. }) if decides_commands && step != OWN_STEP => {
-                    call(false)
-                }
-                decided => decided,
-            }?;
-            if !decided.not_cached || engine.take().is_none() {
-                break decided;
-            }
-        };
-        match decided.invalid {
-            Some(invalid) => Err(malformed(invalid.into())),
-            None => Ok(decided),
-        }
-    }
-
-    fn answer(&self, rejection: Rejection) -> Answer {
-        let Rejection {
-            code,
-            detail,
-            fields,
-        } = rejection;
-        match self.rejections.check(&code, &fields.clone().into()) {
-            Ok(()) => Answer::Rejected {
-                code,
-                detail,
-                fields,
-            },
-            Err(Mismatch { pointer, detail }) => {
-                let reason = format!("the rejection `{code}`, at `{pointer}`: {detail}");
-                Answer::Failed(self.invalid_result("decide", &reason))
-            }
-        }
-    }
-
-    fn recipient<'a>(
-        &self,
-        participants: &'a [Participant],
-        sent: &Sent,
-    ) -> Result<&'a Participant, Failure> {
-        let (kind, id, name) = (&sent.r#type, &sent.id, &sent.command.name);
-        let is_it = |it: &&Participant| it.target.r#type == *kind && it.target.id == *id;
-        let reason = match participants.iter().find(is_it) {
-            Some(found) if found.kind.rules.has_command(name) => return Ok(found),
-            Some(_) => format!("`{kind}` has no command `{name}`"),
-            None => format!(
-                "the transaction sends `{name}` to {kind}/{id}, which is not one of its `participants`"
-            ),
-        };
-        Err(self.invalid_result("decide", &reason))
     }
 
     fn invalid_result(&self, function: &str, reason: &str) -> Failure {

@@ -167,6 +167,54 @@ fn a_command_that_fails_or_ends_its_engine_fails_no_neighbour() {
 }
 
 #[test]
+fn transactions_that_wait_together_share_calls_and_fail_alone() {
+    let site = serving(
+        "t.commands.Loop = {decide: () => { for (;;); }};
+        m.transactions = {Give: {
+          schema: {type: 'object'},
+          participants: ({id}) => ['a', 'b'].map((side) => ({type: 'tally', id: `p!${side}${id}`})),
+          decide: (_, {id, fault}) => {
+            if (fault === 'Throw') throw new Error('its own fault');
+            const add = (side, command) => ({send: 'tally', id: `p!${side}${id}`, command, body: command === 'Add' ? {amount: id} : {}});
+            return [add('a', 'Add'), add('b', fault ?? 'Add')];
+          },
+        }};",
+    );
+    let send = |fault: Option<&str>| {
+        let body = |id| json!({"id": id, "fault": fault.filter(|_| id == 10)});
+        let items = Vec::from_iter((0..40).map(|id| json!({"name": "Give", "body": body(id)})));
+        let answer = site.ok(&post("/v1/commands", json!({"transactions": items})));
+        let status = |id| {
+            if fault.is_some() && id == 10 {
+                500
+            } else {
+                200
+            }
+        };
+        let expected = Vec::from_iter((0..40).map(status));
+        assert_eq!(
+            each(&answer["results"], "status"),
+            json!(expected),
+            "{answer}"
+        );
+        answer["results"][10]["body"]["detail"].to_string()
+    };
+    send(None);
+    let calls = calls_of(&site, || (0..10).for_each(|_| drop(send(None))));
+    assert!((1.0..400.0).contains(&calls), "{calls} calls");
+    assert!(send(Some("Throw")).contains("its own fault"));
+    assert!(send(Some("Loop")).contains("tally.Loop"));
+    for (id, times) in [(9, 13), (10, 11), (11, 13)] {
+        for side in ["a", "b"] {
+            assert_eq!(
+                site.state(&format!("tally/p!{side}{id}"))["total"],
+                id * times
+            );
+        }
+    }
+}
+
+#[test]
 fn present_and_a_transaction_take_a_large_state_from_the_engine() {
     // A state that is sent again is another object.
     let site = serving(&format!(

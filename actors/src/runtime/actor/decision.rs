@@ -1,6 +1,6 @@
 //! Decides a transaction and appends its records, with exclusive access to its participants' states.
 //!
-//! The states are held while unique values are reserved, but are released before the fsync. Later commands
+//! The states are held while an engine decides and unique values are reserved, but are released before the fsync. Later commands
 //! may therefore build on the transaction's uncommitted events.
 
 use std::any::Any;
@@ -73,7 +73,7 @@ struct Member {
 pub(super) async fn decide(
     term: &ShardTerm,
     request: &TransactionRequest,
-    prepared: Prepared,
+    mut prepared: Prepared,
     loans: &mut [Box<Loan>],
     reply: TransactionReply,
 ) {
@@ -82,9 +82,15 @@ pub(super) async fn decide(
     let occupancies: Vec<_> = loans.iter().map(|it| Arc::clone(it.occupancy())).collect();
     let _deciding: Vec<_> = occupancies.iter().map(|it| it.decide()).collect();
     let mut decision = Decision::new(term, request, loans);
+    let mut turn = None;
+    if let Some(transaction) = prepared.in_module()
+        && let Some(input) = transaction.batch_input(&decision)
+    {
+        turn = Box::pin(transaction.join_batch(input, &term.services().revisions)).await;
+    }
     let stopwatch = Stopwatch::start(None, &request.name);
     let mut decided = prepared.decide(&mut decision);
-    drop(stopwatch);
+    drop((stopwatch, turn));
     if decided.is_ok() && decision.loans.iter().any(|it| it.has_unique()) {
         decided = Box::pin(decision.claim()).await;
     }

@@ -2,7 +2,7 @@
 //!
 //! Each participant's actor gets a [`Lend`] in its mailbox, lends its state and waits. The last actor to do so
 //! decides the transaction in its own message handler, and hands the states back. A task is spawned only if
-//! the decision must wait to reserve unique values. No step runs in the caller's task.
+//! the decision must wait for an engine or to reserve unique values. No step runs in the caller's task.
 //!
 //! One module revision must decide the whole transaction. A participant whose code was replaced while it waited
 //! reloads its state and lends it again before it handles its next message. If the transaction itself was prepared

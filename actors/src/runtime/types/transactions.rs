@@ -23,7 +23,7 @@ use crate::api::transaction::members::{
 use crate::api::transaction::{Abort, Participants, Transaction, Tx, check_partition};
 use crate::format::shape::unread::{self, Unread};
 use crate::format::variant::{self, Mismatch, brief};
-use crate::modules::{Converter, Revisions, TransactionCode};
+use crate::modules::{Converter, ModuleTransaction, Revisions, TransactionCode};
 use crate::replay::fold::guarded;
 
 const MAX_NAME_BYTES: usize = 64;
@@ -78,7 +78,21 @@ pub enum TransactionSetupError {
 
 /// Decides a parsed transaction. A rejection by the transaction itself, rather than by one of its commands, is
 /// returned as an `Answer` inside the `Abort`.
-pub(crate) type Decide = Box<dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Answer>>> + Send>;
+pub(crate) enum Decide {
+    Rust(Box<RustDecide>),
+    Module(Box<ModuleTransaction>),
+}
+
+type RustDecide = dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Answer>>> + Send;
+
+impl Decide {
+    fn run(self, tx: &mut Tx<'_>) -> Result<(), Abort<Box<Answer>>> {
+        match self {
+            Self::Rust(decide) => decide(tx),
+            Self::Module(transaction) => transaction.decide(tx),
+        }
+    }
+}
 
 /// Parses a transaction's body, adds its aggregates to `Participants`, and returns the function that decides it.
 type Parse = fn(&[u8], &mut Participants) -> Result<Decide, Mismatch>;
@@ -179,6 +193,14 @@ impl Prepared {
         &self.streams
     }
 
+    /// The transaction, if a module defines it and its body is valid.
+    pub(crate) fn in_module(&mut self) -> Option<&mut ModuleTransaction> {
+        match &mut self.decide {
+            Ok(Decide::Module(transaction)) => Some(transaction),
+            _ => None,
+        }
+    }
+
     /// Runs the transaction, turning a panic into a failure. After any `Err`, discard `members`.
     pub(crate) fn decide(self, members: &mut dyn Members) -> Result<(), Box<Aborted>> {
         let decide = self.decide?;
@@ -186,7 +208,7 @@ impl Prepared {
         if let Some(schemas) = &self.schemas {
             tx.enforce(schemas);
         }
-        let returned = guarded(|| Ok(decide(&mut tx)))
+        let returned = guarded(|| Ok(decide.run(&mut tx)))
             .unwrap_or_else(|panic| Err(Abort(Some(Box::new(Answer::Failed(panicked(&panic)))))));
         tx.finish(returned).map_err(|ended| match ended {
             Ended::Own(answer) => Aborted::whole(*answer),
@@ -396,10 +418,10 @@ impl TypeRegistry {
 fn parse<T: Transaction>(body: &[u8], all: &mut Participants) -> Result<Decide, Mismatch> {
     let transaction: T = variant::exact::parse_object(body)?;
     transaction.participants(all);
-    Ok(Box::new(move |tx: &mut Tx<'_>| {
+    Ok(Decide::Rust(Box::new(move |tx: &mut Tx<'_>| {
         let decided = transaction.decide(tx);
         decided.map_err(|Abort(own)| Abort(own.map(|own| own_answer(rejected(&own)))))
-    }))
+    })))
 }
 
 fn own_answer(rejection: Result<Answer, serde_json::Error>) -> Box<Answer> {

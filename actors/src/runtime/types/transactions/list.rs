@@ -150,7 +150,9 @@ impl TypeRegistry {
                 command,
             });
         }
-        let decide: Decide = Box::new(move |tx: &mut Tx<'_>| run(steps, tx).map_err(Abort::from));
+        let decide = Decide::Rust(Box::new(move |tx: &mut Tx<'_>| {
+            run(steps, tx).map_err(Abort::from)
+        }));
         Ok(Prepared {
             streams: all.finish(layout)?,
             decide: violation.map_or(Ok(decide), Err),
