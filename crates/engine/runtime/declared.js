@@ -59,6 +59,20 @@ export function declaredPart(root, value, keepsUnlisted = false, schemas = [root
 }
 
 /**
+ * Whether `properties` and `items` alone declare all of a value. Then `declaredPart`, which is far slower, would drop nothing.
+ * @type {(schema: any, value: any) => boolean}
+ */
+export function isPlainlyDeclared(schema, value) {
+  if (typeof value !== "object" || value === null) return true;
+  if (Array.isArray(value)) return schema?.items && !schema.prefixItems && value.every((item) => isPlainlyDeclared(schema.items, item));
+  for (const key in value) {
+    const named = member(schema?.properties, key);
+    if (named === undefined || !isPlainlyDeclared(named, value[key])) return false;
+  }
+  return true;
+}
+
+/**
  * The JSON pointers of the fields, at any depth, that `before` has and `after` lacks.
  * @param {any} before
  * @param {any} after

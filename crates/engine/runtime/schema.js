@@ -2,7 +2,7 @@
 // JSON Schemas is left to the node.
 
 import { clockReadings, withAnyClock } from "./clock.js";
-import { checkReferences, declaredPart } from "./declared.js";
+import { checkReferences, declaredPart, isPlainlyDeclared } from "./declared.js";
 import { ContractError, isPlain, kindOf, pointerTo } from "./json.js";
 import { RUNTIME } from "./version.js";
 
@@ -129,7 +129,7 @@ export function describeFields(schema, side, path) {
  * @returns {{value: any, invalid?: undefined} | {invalid: Mismatch}}
  */
 export function validate(schema, value) {
-  if (!schema?.["~standard"]) return { value: dropping.has(schema) ? declaredPart(schema, value, true) : value };
+  if (!schema?.["~standard"]) return { value: dropping.has(schema) && !isPlainlyDeclared(schema, value) ? declaredPart(schema, value, true) : value };
   const result = runStandard(schema, value);
   return result.issues ? { invalid: mismatchOf(result.issues[0]) } : { value: result.value };
 }

@@ -150,7 +150,14 @@ fn a_copy_that_runs_beside_its_original_stops_answering_once_they_differ() {
     assert_eq!(deposit(&original, 5), 5);
     original.stop();
     // The second start writes a record, which both directories must share.
-    first.start().stop();
+    let mut original = first.start();
+    wait::until("the shapes are recorded", SOON, || {
+        let is_recorded = original
+            .log()
+            .contains("recorded this binary's event shapes");
+        is_recorded.then_some(())
+    });
+    original.stop();
     copy(&first.data_dir, &second.data_dir);
     let original = first.start();
     assert_eq!(connects(&original), Ok(()));
