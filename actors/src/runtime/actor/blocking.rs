@@ -1,4 +1,5 @@
-//! Names the application's code that blocks a runtime thread.
+//! Names the application's code that blocks a runtime thread. A module is not timed, because a slow call of an engine
+//! leaves its thread.
 
 use std::time::{Duration, Instant};
 

@@ -88,7 +88,9 @@ pub(super) async fn decide(
     {
         turn = Box::pin(transaction.join_batch(input, &term.services().revisions)).await;
     }
-    let stopwatch = Stopwatch::start(None, &request.name);
+    let is_rust =
+        request.revision.is_none() && decision.loans.iter().all(|it| it.revision().is_none());
+    let stopwatch = is_rust.then(|| Stopwatch::start(None, &request.name));
     let mut decided = prepared.decide(&mut decision);
     drop((stopwatch, turn));
     if decided.is_ok() && decision.loans.iter().any(|it| it.has_unique()) {

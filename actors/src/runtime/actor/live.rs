@@ -334,7 +334,8 @@ impl Live {
         now_us: i64,
     ) -> Result<Plan, String> {
         let services = shard_term.services();
-        let _stopwatch = Stopwatch::start(Some(self.rules.name()), request.name);
+        let _stopwatch = (!self.rules.is_module())
+            .then(|| Stopwatch::start(Some(self.rules.name()), request.name));
         let is_alone = request.group_time_us.is_none();
         let context = self.context(stream, request.circumstances, now_us);
         let mut decision = match self.rules.decide(&self.folded.state, command, &context) {
