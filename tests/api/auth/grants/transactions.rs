@@ -72,7 +72,11 @@ fn a_named_transaction_needs_its_permission_and_no_other() {
 fn each_transaction_of_a_batch_needs_its_permission_and_counts_against_the_limit() {
     let roles = "[roles.payer]\nallow = [\"transaction:MoveMoney?from={subject}\"]\n\
         [roles.slow]\nallow = [\"transaction:MoveMoney\"]\nrate_limit_per_second = 1\n";
-    let tokens = [block("bank!ada", "payer"), block("slow-1", "slow")];
+    let tokens = [
+        block("bank!ada", "payer"),
+        block("slow-1", "slow"),
+        block("slow-2", "slow"),
+    ];
     let secured = start(&format!("{roles}{}", tokens.concat()));
     open_accounts(&secured, &["bank!ada", "bank!bob", "bank!cy", "bank!di"]);
     let items = [
@@ -91,12 +95,16 @@ fn each_transaction_of_a_batch_needs_its_permission_and_counts_against_the_limit
     let commands = Request::post("/v1/commands", commands.to_string());
     assert_problem(&secured.send("bank!ada", commands), 403, "forbidden");
 
-    let many: Vec<Value> = (0..200)
-        .map(|n| batched_move(&format!("p{n}!a"), &format!("p{n}!b"), 1))
-        .collect();
-    let statuses = column(&secured.send_once("slow-1", batch(&many)), "/status");
-    let limited = statuses.as_array().unwrap().iter().filter(|it| **it == 429);
-    assert!(limited.count() > 150, "{statuses}");
+    // Items that would be skipped count too, because their participants are looked up.
+    for (caller, partitions) in [("slow-1", 200), ("slow-2", 1)] {
+        let many: Vec<Value> = (0..200)
+            .map(|n| n % partitions)
+            .map(|n| batched_move(&format!("p{n}!a"), &format!("p{n}!b"), 1))
+            .collect();
+        let statuses = column(&secured.send_once(caller, batch(&many)), "/status");
+        let limited = statuses.as_array().unwrap().iter().filter(|it| **it == 429);
+        assert!(limited.count() > 150, "{statuses}");
+    }
 }
 
 #[test]

@@ -59,21 +59,15 @@ struct Schedule<'a> {
 
 /// Returns each item's index and result, in order.
 ///
+/// Finding participants runs the application's code, so an item first counts against the rate limit. The items that the
+/// limit allows run as one wave, whose replays are refunded and make room for the next.
+///
 /// # Errors
-/// 503 if an item's participants cannot be found at present, because any later item might have to follow it. Nothing
-/// has run then.
+/// 503 if the participants of an item in the first wave cannot be found at present. Nothing has run then.
 pub(super) async fn run_all(
     batch: &Run<'_>,
     items: &[Item<'_>],
 ) -> Result<Vec<(usize, ItemResult)>, Box<Problem>> {
-    let mut admissions = Vec::with_capacity(items.len());
-    for item in items {
-        admissions.push(admit(batch, item));
-    }
-    let admissions = stream::iter(admissions).buffered(batch.limits.width());
-    let admitted = tokio::time::timeout_at(batch.deadline, admissions.collect::<Vec<_>>()).await;
-    let admitted = admitted.map_err(|_| timed_out(false, batch.app.limits.request_timeout()))?;
-
     let schedule = Schedule {
         batch,
         accepted: std::iter::repeat_with(SetOnce::new)
@@ -82,31 +76,60 @@ pub(super) async fn run_all(
         running: Semaphore::new(batch.limits.width()),
     };
     let mut latest: HashMap<StreamName, usize> = HashMap::new();
-    let mut runs = Vec::with_capacity(items.len());
-    for (index, (item, admitted)) in items.iter().zip(admitted).enumerate() {
-        let mut predecessors = BTreeSet::new();
-        match admitted {
-            Err(problem)
-            | Ok(Admitted {
-                participants: Err(problem),
-                ..
-            }) if problem.code().describe().status == StatusCode::SERVICE_UNAVAILABLE => {
-                return Err(problem);
-            }
+    let mut results = Vec::with_capacity(items.len());
+    while results.len() < items.len() {
+        let first = results.len();
+        let wave = match admit_wave(batch, items, first).await {
+            Ok(wave) => wave,
+            Err(problem) if first == 0 => return Err(problem),
+            // Any later item might have to follow this one.
+            Err(problem) => (first..items.len()).map(|_| Err(problem.clone())).collect(),
+        };
+        let mut runs = Vec::with_capacity(wave.len());
+        for (index, admitted) in (first..).zip(wave) {
+            let streams = (admitted.as_ref().ok()).and_then(|it| it.participants.as_ref().ok());
             // Participants are distinct, so an item never follows itself.
-            Ok(Admitted {
-                participants: Ok(ref streams),
-                ..
-            }) => {
-                for stream in streams {
-                    predecessors.extend(latest.insert(stream.clone(), index));
-                }
-            }
-            _ => {}
+            let earlier =
+                (streams.into_iter().flatten()).filter_map(|it| latest.insert(it.clone(), index));
+            runs.push(schedule.run_after(earlier.collect(), index, &items[index], admitted));
         }
-        runs.push(schedule.run_after(predecessors, index, item, admitted));
+        results.extend(join_all(runs).await);
     }
-    Ok(join_all(runs).await)
+    Ok(results)
+}
+
+/// Admits the items from `first` on, as far as the rate limit allows.
+///
+/// # Errors
+/// 429 if it allows none, and 503 if an item's participants cannot be found at present.
+async fn admit_wave(
+    batch: &Run<'_>,
+    items: &[Item<'_>],
+    first: usize,
+) -> Result<Vec<Result<Admitted, Box<Problem>>>, Box<Problem>> {
+    let mut admissions = Vec::new();
+    for (index, item) in items.iter().enumerate().skip(first) {
+        match batch.limits.count(index, false).await.map(drop) {
+            Ok(()) => admissions.push(admit(batch, item)),
+            Err(problem) if index == first => return Err(problem),
+            Err(_) => break,
+        }
+    }
+    let admissions = stream::iter(admissions).buffered(batch.limits.width());
+    let wave = tokio::time::timeout_at(batch.deadline, admissions.collect::<Vec<_>>()).await;
+    let wave = wave.map_err(|_| timed_out(false, batch.app.limits.request_timeout()))?;
+    for admitted in &wave {
+        if let Err(problem)
+        | Ok(Admitted {
+            participants: Err(problem),
+            ..
+        }) = admitted
+            && problem.code().describe().status == StatusCode::SERVICE_UNAVAILABLE
+        {
+            return Err(problem.clone());
+        }
+    }
+    Ok(wave)
 }
 
 /// Finds an item's transaction and participants. The application's code runs only for a caller who has a permission
@@ -162,7 +185,7 @@ impl Schedule<'_> {
             ))
         } else {
             let _permit = self.running.acquire().await;
-            Box::pin(run(batch, index, item, admitted)).await
+            Box::pin(run(batch, item, admitted)).await
         };
         let _first = self.accepted[index].set(answer.is_ok());
         let reply = match answer {
@@ -186,12 +209,10 @@ impl Schedule<'_> {
 /// Makes the same checks as the transaction's own route, in the same order, and runs it.
 async fn run(
     batch: &Run<'_>,
-    index: usize,
     item: &Item<'_>,
     admitted: Result<Admitted, Box<Problem>>,
 ) -> Answered {
     let (app, key) = (batch.app, item.idempotency_key.as_deref());
-    let _running = batch.limits.count(index, key.is_some()).await?;
     let Admitted {
         name,
         body,
