@@ -21,6 +21,7 @@ use phalanx_actors::format::catalog::Catalog;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::modules::revision_of;
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_actors::request::FailureKind;
 use phalanx_actors::runtime::shapes::{Admitted, Installed, ShapeError, Shapes};
 
 pub(super) use self::held::Held;
@@ -131,9 +132,15 @@ impl ShapeCheck {
     /// Lets a node without peers record its first catalog before it takes requests, so that the position of that record
     /// does not depend on timing. [`Self::run`] repeats a failed attempt, and reports its error.
     pub(super) async fn record_first(&self, router: &Router, role: &ClusterRole) {
+        let record = async {
+            while let Ok(Err(LogError::Request(failure))) = self.attempt(router, role).await
+                && failure.kind == FailureKind::NoLeader
+            {
+                tokio::time::sleep(MIN_PAUSE).await;
+            }
+        };
         if self.needs_first_record {
-            let attempt = Box::pin(self.attempt(router, role));
-            let _repeated = tokio::time::timeout(FIRST_RECORD_TIMEOUT, attempt).await;
+            let _repeated = tokio::time::timeout(FIRST_RECORD_TIMEOUT, Box::pin(record)).await;
         }
     }
 
