@@ -106,7 +106,8 @@ fn a_source_whose_clock_is_ahead_does_not_hide_the_lag() {
     clock.clean_up_after(source.cluster.node(1));
     fund(&source, "a", 5);
     let standby = source.standby(1);
-    standby.status_when(|it| it["findings"][0]["code"] == "clock");
+    // A heartbeat of the first read may prove nothing, so wait for one that does.
+    standby.status_when(|it| it["findings"][0]["code"] == "clock" && it["lag_seconds"].is_number());
     source.kill();
     let status = standby.status_when(|it| it["lag_seconds"].as_f64() > Some(2.0));
     let until: jiff::Timestamp = status["complete_until"].as_str().unwrap().parse().unwrap();
