@@ -1,8 +1,10 @@
 // Runs a module's named transactions. `actors/src/modules/transactions.rs` is the Rust side.
 
+import { fieldsOf } from "./bare-fields.js";
 import { readBody } from "./bodies.js";
 import { withClock } from "./clock.js";
-import { ContractError, fields, isPlain, kindOf, seal } from "./json.js";
+import { ContractError, fields, isPlain, kindOf, own, seal } from "./json.js";
+import { isStandard, runStandard } from "./schema.js";
 import { isId, readSend, readTarget } from "./sends.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
@@ -37,7 +39,7 @@ export function participants(runner, name, body, now, isInvalid = false) {
   const transaction = prepared.definition;
   const checked = bodyOf(prepared, body, now, true);
   runner.enter(owner, "", "participants");
-  if (checked.invalid || isInvalid) return { invalid: checked.invalid, participants: participantsOfInvalid(transaction, body) };
+  if (checked.invalid || isInvalid) return { invalid: checked.invalid, participants: participantsOfInvalid(transaction, body, now) };
   const returned = transaction.participants(checked.value);
   if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of {type, id}, but returned ${kindOf(returned)}`);
   return { participants: readEach(returned, readParticipant) };
@@ -54,15 +56,30 @@ function bodyOf({ definition, shortcut }, body, now, trims) {
  * module version accepted, in which case the participants have stored the original reply.
  * @param {Record<string, any>} transaction
  * @param {unknown} body
+ * @param {number} now
  * @returns {Target[]}
  */
-function participantsOfInvalid(transaction, body) {
+function participantsOfInvalid(transaction, body, now) {
   try {
-    return transaction.participants(body).filter((/** @type {{id: unknown}} */ it) => isId(it.id)).map(readParticipant);
+    const converted = withClock(now, () => convertedAnyway(transaction.schema, body));
+    return transaction.participants(converted).filter((/** @type {{id: unknown}} */ it) => isId(it.id)).map(readParticipant);
   } catch {
     // The module's `participants` function may throw on an invalid body. The client then gets the schema violation.
     return [];
   }
+}
+
+/**
+ * What a schema makes of a value, as far as its violations allow. An id may come from a default, or be trimmed.
+ * @type {(schema: any, value: any) => unknown}
+ */
+function convertedAnyway(schema, value) {
+  const bare = fieldsOf(schema);
+  if (bare) return { ...value, ...Object.fromEntries(bare.map(([name, field]) => [name, convertedAnyway(field, own(value, name))])) };
+  if (!isStandard(schema)) return value;
+  // zod's Standard Schema gives no value beside its issues.
+  const result = schema._zod ? schema._zod.run({ value, issues: [] }, { async: false }) : runStandard(schema, value);
+  return result.value ?? value;
 }
 
 /** @param {unknown} returned */
