@@ -328,12 +328,18 @@ fn no_key_tells_a_caller_which_foreign_aggregate_is_parked() {
                 "?id[prefix]=ID",
                 "?id=ID&group[select]=count",
             ] {
-                let [parked, absent] = ["acme!a", "acme!z"].map(|id| {
-                    let answer =
-                        http.send(&get("bob", &(view.to_owned() + &query.replace("ID", id))));
-                    (answer.status, answer.json()["lag"].take())
+                let requests = ["acme!a", "acme!z"]
+                    .map(|id| get("bob", &(view.to_owned() + &query.replace("ID", id))));
+                // `lag.events` counts all records behind the parked event, and a member may announce itself between
+                // the two requests. A leak would make every pair differ.
+                let mut lags = [Value::Null, Value::Null];
+                wait::poll(SOON, || {
+                    let [parked, absent] = requests.each_ref().map(|it| http.send(it));
+                    assert_eq!(parked.status, absent.status, "{view}{query}");
+                    lags = [parked, absent].map(|it| it.json()["lag"].take());
+                    (lags[0] == lags[1]).then_some(())
                 });
-                assert_eq!(parked, absent, "{view}{query}");
+                assert_eq!(lags[0], lags[1], "{view}{query}");
             }
         }
     });

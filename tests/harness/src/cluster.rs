@@ -133,6 +133,24 @@ impl Cluster {
         settled::wait_settled(&running.collect::<Vec<_>>());
     }
 
+    /// Waits until the running nodes have raised their data format, which each does some time after it is ready.
+    /// `read` must fetch an aggregate's state, whose `ETag` names the timeline from then on. All members must have
+    /// started. Returns at once under `PHALANX_MIXED`, where an older member may keep the format down.
+    #[track_caller]
+    pub fn wait_newest_format(&self, read: &Request) {
+        if build::named_by("PHALANX_MIXED").is_some() {
+            return;
+        }
+        for node in self.nodes.iter().flatten() {
+            let mut http = node.client();
+            wait::until("a node has the newest data format", SOON, || {
+                let state = client::expect_success(&mut http, read);
+                let tag = state.header("ETag").expect("a state has an ETag");
+                tag.contains('.').then_some(())
+            });
+        }
+    }
+
     pub fn node(&self, node: u64) -> &Node {
         self.nodes[index(node)].as_ref().expect("the node runs")
     }

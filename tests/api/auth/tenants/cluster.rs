@@ -175,6 +175,9 @@ impl TenantCluster {
             Tenant::sign_up(&auth, cluster.address(3), "acme", "quartz7"),
             Tenant::sign_up(&auth, cluster.address(2), "globex", "walnut9"),
         ];
+        // The walk compares ETags, whose form depends on the data format.
+        let read = Request::get("/v1/aggregates/account/acme!known?at_sequence=1");
+        cluster.wait_newest_format(&by("root", read));
         Self {
             tenants,
             cluster,
