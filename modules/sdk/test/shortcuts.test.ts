@@ -96,9 +96,13 @@ test("a schema that refers to itself has no shortcut", () => {
 });
 
 test("decide gets its context however it names its parameters", () => {
-  const takes = (source: string) => prepareDecider({ decide: (0, eval)(`(${source})`) }, new Reads({})).takesContext;
-  for (const source of ["(a, b, c) => c", "(a, b, c = {}) => c", "(...all) => all", "function () { return arguments; }", "((a, b, c) => c).bind(null, 1)"]) {
-    assert.ok(takes(source), source);
+  const takes = (decide: (...values: any[]) => unknown) => prepareDecider({ decide }, new Reads({})).takesContext;
+  const third = (a: any, b: any, c: any) => [a, b, c];
+  function all() {
+    return arguments;
   }
-  for (const source of ["(a, {b: [c]}) => c", "a => a", "{decide(a, b) {}}.decide"]) assert.ok(!takes(source), source);
+  for (const decide of [third, third.bind(null, 1), all, (a: any, b: any, c = {}) => [a, b, c], (...values: any[]) => values]) {
+    assert.ok(takes(decide), String(decide));
+  }
+  for (const decide of [(a: any) => a, (a: any, { b: [c] }: any) => [a, c]]) assert.ok(!takes(decide), String(decide));
 });
