@@ -187,7 +187,7 @@ compare: contestants ## Measure one and three nodes beside PostgreSQL, Pekko, et
 	$(COMPARE) $(COMPARE_ARGS)
 
 .PHONY: figures
-figures: contestants ## Measure the figures of docs/performance.md, in about 20 minutes; needs PostgreSQL
+figures: contestants ## Measure the figures of docs/performance.md, in about half an hour; needs PostgreSQL
 	benches/figures $(PHALANX) $(COMPARE)
 
 # BINARY may name several builds, to compare them with the first.
