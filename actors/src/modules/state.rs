@@ -99,8 +99,8 @@ struct StateData {
     since: Vec<Event>,
 }
 
-/// Where an engine caches one value of a state. A state that changes gets a new slot, so whoever still has the old one
-/// cannot give it an outdated token.
+/// The cache token of one version of a state. Each change allocates a new slot, so a concurrent read of the previous
+/// version cannot set a stale token on the new one.
 pub(super) type Slot = Mutex<Option<Cached>>;
 
 #[derive(Debug)]
