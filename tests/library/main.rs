@@ -18,7 +18,6 @@ mod golden_events;
 mod inbox;
 mod layers;
 mod members;
-mod openraft_storage;
 mod outbox;
 mod own_aggregate;
 mod presentation;

@@ -1,6 +1,5 @@
-//! Pre-vote rules, leader leases and election timers.
+//! Pre-vote rules, leader leases and openraft's runtime.
 
 pub(super) mod lease;
 pub(super) mod runtime;
-pub(super) mod tie_break;
 pub(super) mod vote_guard;

@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
 use openraft::{BasicNode, Config, Raft, ReadPolicy, ServerState, SnapshotPolicy};
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
@@ -42,7 +42,6 @@ use self::candidacy::Candidacy;
 use self::service::RaftCallError;
 use self::vote_floor::VoteFloor;
 use super::election::lease::{LeaderLease, LeaseGrant, LeaseTime};
-use super::election::tie_break::TieBreak;
 use super::election::vote_guard::VoteGuard;
 use super::network::follower_batching::FollowerBatching;
 use super::network::{Network, wire};
@@ -57,8 +56,6 @@ use super::storage::types::{CommandBatch, Committed, TypeConfig};
 const APPEND_TIMEOUT_FACTOR: u32 = 5;
 /// How long a follower with a full disk waits before it refuses an append, to slow the leader's retries.
 const FULL_DISK_BACKOFF: Duration = Duration::from_millis(500);
-/// The pause between attempts to confirm leadership.
-const READ_GATE_BACKOFF: Duration = Duration::from_millis(1);
 
 type ShardRaft = Raft<TypeConfig, ShardIndex>;
 
@@ -123,7 +120,6 @@ pub struct Group {
     /// Restricts votes and accepted leaders if the data directory was copied.
     vote_floor: VoteFloor,
     vote_guard: Arc<VoteGuard>,
-    tie_break: Arc<TieBreak>,
     /// Whether a task is already scheduled to start early pre-votes, because the connection to the leader was lost.
     awaits_turn: AtomicBool,
     /// Held while the voters are being changed.
@@ -133,8 +129,6 @@ pub struct Group {
     /// The first value of `leader_commit` received since the group started. It includes every entry that was
     /// committed while this node was down.
     first_leader_commit: OnceLock<u64>,
-    /// Whether a leader has sent an append since the last heartbeat round. Stale leaders do not count.
-    heard: AtomicBool,
     /// Whether a leader has sent an append since the last call to [`Group::take_news`]. Stale leaders do not count.
     has_news: AtomicBool,
     /// The term and approximate time of this node's election as leader. It stands in for the time of the last quorum
@@ -199,16 +193,13 @@ impl Group {
         let leader_lease = Arc::<LeaderLease>::default();
         let batching = Arc::clone(&options.pace);
         let response_timeout = lease * APPEND_TIMEOUT_FACTOR;
-        let shortest = Duration::from_millis(options.election_timeout_min_ms);
-        let tie_break = Arc::new(TieBreak::new(options.node_id, shortest));
         let network = Network::new(
             shard,
-            log.clone(),
+            &log,
             Arc::clone(&peers),
             Arc::clone(&leader_lease),
             batching,
             response_timeout,
-            Arc::clone(&tie_break),
         );
         let raft = ShardRaft::new(options.node_id, Arc::new(config), network, log, index)
             .await
@@ -231,12 +222,10 @@ impl Group {
             candidacy,
             vote_floor: VoteFloor::new(is_copy),
             vote_guard,
-            tie_break,
             awaits_turn: AtomicBool::new(false),
             reshaping: tokio::sync::Mutex::default(),
             leader_commit: AtomicU64::new(0),
             first_leader_commit: OnceLock::new(),
-            heard: AtomicBool::new(false),
             has_news: AtomicBool::new(false),
             elected: Mutex::new((0, now)),
         });
@@ -252,10 +241,6 @@ impl Group {
 
     /// Bootstraps the group if needed, and enables elections.
     async fn begin(self: &Arc<Self>, initialized: bool, lease: Duration) -> Result<(), GroupError> {
-        let failed = |reason: String| GroupError::Raft {
-            shard: self.shard,
-            reason,
-        };
         if !initialized {
             if let Some(consent) = self.options.bootstrap.clone() {
                 let first = self.options.preferred == self.options.node_id;
@@ -283,11 +268,6 @@ impl Group {
         if voters == BTreeSet::from([me]) && !self.candidacy.is_obsolete(membership) {
             // The only voter has granted no lease, and can campaign at once.
             self.candidacy.expire_lease_promises(&self.raft);
-            self.raft
-                .trigger()
-                .elect(false)
-                .await
-                .map_err(|error| failed(error.to_string()))?;
             return Ok(());
         }
         let this = Arc::clone(self);
@@ -456,9 +436,10 @@ impl Group {
     /// Handles a leader's entries or heartbeat. The request reaches openraft when this future is first polled.
     pub(crate) async fn append(&self, request: Bytes) -> Result<Bytes, RaftCallError> {
         let request = wire::append_from_bytes(request)?;
+        let protocol = self.peers.protocol(request.vote.leader_id.voted_for);
         if let Some(vote) = self.vote_floor.newer_than(&request.vote)? {
-            let answer = AppendEntriesResponse::HigherVote(vote);
-            return Ok(wire::append_answer_to_bytes(&answer)?);
+            let answer = Err(AppendError::HigherVote(vote));
+            return Ok(wire::append_answer_to_bytes(&answer, protocol)?);
         }
         if !request.entries.is_empty() && self.journal.must_spare(self.shard) {
             // Delay the refusal, or the leader would resend the entries at once.
@@ -479,39 +460,21 @@ impl Group {
             .append_entries(request)
             .await
             .map_err(RaftCallError::raft)?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.heard.store(true, Ordering::Relaxed);
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.has_news.store(true, Ordering::Relaxed);
         }
-        Ok(wire::append_answer_to_bytes(&answer)?)
+        Ok(wire::append_answer_to_bytes(&answer, protocol)?)
     }
 
-    /// Whether openraft's lease or read-index check confirms that this node is the leader in `term`.
-    async fn passes_read_gate(&self, term: u64) -> bool {
-        let policy = match self.options.reads {
-            ReadMode::Lease => ReadPolicy::LeaseRead,
-            ReadMode::ReadIndex => ReadPolicy::ReadIndex,
-        };
-        match self.raft.get_read_linearizer(policy).await {
+    /// Whether a quorum acknowledges a request that this node sends from now on, as the leader in `term`.
+    async fn passes_read_index(&self, term: u64) -> bool {
+        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => **linearizer.read_log_id().committed_leader_id() == term,
             Err(error) => {
                 phalanx_base::debug!(shard = self.shard, %error, "failed to confirm leadership for reads");
                 false
             }
         }
-    }
-
-    /// Whether the followers' lease grants prove that no other leader existed at the time `began`. Reads need both
-    /// this check and openraft's. openraft may credit a response to the wrong request (see [`LeaderLease`]), but only
-    /// openraft knows whether a leadership transfer has released the grants.
-    fn has_quorum_of_grants(&self, term: u64, began: LeaseTime) -> bool {
-        let now = LeaseTime::now(&self.journal);
-        let own = Duration::from_millis(self.options.election_timeout_max_ms);
-        self.has_quorum(term, |promise| match self.options.reads {
-            ReadMode::ReadIndex => promise.sent >= began,
-            // Use the shorter lease: nodes' settings may differ during a configuration change.
-            ReadMode::Lease => now.since(promise.sent) <= promise.lease.min(own),
-        })
     }
 
     /// Whether this node is a quorum, together with the voters whose grant in `term` `holds`.
@@ -553,21 +516,10 @@ impl Replicator for Group {
 
     fn confirm_leadership(&self, term: u64) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let began = LeaseTime::now(&self.journal);
-            let lease = Duration::from_millis(self.options.election_timeout_max_ms);
-            while self.passes_read_gate(term).await {
-                if self.has_quorum_of_grants(term, began) {
-                    return true;
-                }
-                // openraft's check passed on a response to an earlier request. In read-index mode, retry until the
-                // response to this check's own request arrives.
-                let waited = LeaseTime::now(&self.journal).since(began);
-                if self.options.reads == ReadMode::Lease || waited >= lease {
-                    break;
-                }
-                tokio::time::sleep(READ_GATE_BACKOFF).await;
+            match self.options.reads {
+                ReadMode::Lease => self.holds_lease(term),
+                ReadMode::ReadIndex => self.passes_read_index(term).await,
             }
-            false
         })
     }
 
@@ -578,7 +530,12 @@ impl Replicator for Group {
             now.state == ServerState::Leader && now.vote.leader_id.term == term
         };
         let has_quorum = || match self.options.reads {
-            ReadMode::Lease => self.has_quorum_of_grants(term, LeaseTime::now(&self.journal)),
+            ReadMode::Lease => {
+                let now = LeaseTime::now(&self.journal);
+                let own = Duration::from_millis(self.options.election_timeout_max_ms);
+                // Use the shorter lease: nodes' settings may differ during a configuration change.
+                self.has_quorum(term, |grant| now.since(grant.sent) <= grant.lease.min(own))
+            }
             // No earlier grant counts, so only a single voter is a quorum.
             ReadMode::ReadIndex => self.has_quorum(term, |_| false),
         };
@@ -594,8 +551,7 @@ fn text(error: impl fmt::Display) -> String {
 fn config(shard: ShardId, options: &GroupOptions) -> Config {
     Config {
         cluster_name: format!("{}/{shard}", options.cluster_name),
-        // Heartbeats are sent by `heartbeat::send_heartbeats`, so `heartbeat_interval` only sets openraft's tick,
-        // which is 13/64 of it. Ticking faster than elections need would only cause extra wake-ups.
+        // Heartbeats are sent by `heartbeat::send_heartbeats`, so `heartbeat_interval` only sets their timeout.
         enable_heartbeat: false,
         heartbeat_interval: options.election_timeout_min_ms.saturating_sub(1).max(1),
         election_timeout_min: options.election_timeout_min_ms,

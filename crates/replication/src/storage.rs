@@ -1,9 +1,12 @@
 //! The Raft types of a shard, and openraft's storage traits over the journal.
 
 pub mod fence;
-pub mod log_store;
+pub(crate) mod log_store;
 pub mod recovery;
-pub mod responder;
+pub(crate) mod responder;
 pub mod seed;
-pub mod state_machine;
-pub mod types;
+pub(crate) mod state_machine;
+pub(crate) mod types;
+
+#[cfg(test)]
+mod tests;

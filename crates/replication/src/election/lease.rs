@@ -2,9 +2,8 @@
 //! duration.
 //!
 //! For one term, `LeaderLease` records the send time of the newest request that each follower acknowledged in that
-//! term. openraft tracks such times too, but treats a response as acknowledging every request that ends at the same
-//! log entry, even one that was sent later or never sent. A delayed response could then renew the lease of a leader
-//! that has been replaced, and allow a stale read. Here a response counts only for its own request.
+//! term. openraft tracks such times too, but by a clock that stands still during a suspend, and as if every follower had
+//! this node's lease duration. Asking it also takes a message to its task.
 //!
 //! Invariant: a recorded time precedes the moment at which the follower granted the lease.
 
@@ -55,8 +54,8 @@ pub(crate) struct LeaderLease {
 }
 
 impl LeaderLease {
-    /// Invalidates the leases of all terms before `term`. Call this before this node votes in `term`, and before it
-    /// transfers leadership, which frees its followers to vote.
+    /// Invalidates the leases of all terms before `term`. Call this before this node votes or asks for votes in
+    /// `term`, and before it transfers leadership, which frees its followers to vote.
     pub(crate) fn revoke_before(&self, term: u64) {
         self.revoked_before.fetch_max(term, Ordering::SeqCst);
     }

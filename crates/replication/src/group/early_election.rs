@@ -2,7 +2,7 @@
 //!
 //! Normally, followers wait for an election timeout after the lease expires. That tolerates a slow leader and avoids
 //! split votes. But a closed connection suggests that the leader's process has ended. Its followers then start
-//! pre-votes in a fixed order, one tie-break window apart. If one loses because its log is too short, the next one
+//! pre-votes in a fixed order, a few round trips apart. If one loses because its log is too short, the next one
 //! tries. If none wins, the normal election timeout applies.
 //!
 //! Invariant: this only starts pre-votes. openraft neither starts nor grants one during a lease, so a closed
@@ -23,6 +23,8 @@ use super::Group;
 /// because its first may come before the other follower's lease has expired. More attempts would delay the ordinary
 /// election, since each pre-vote restarts the election timeout.
 const TURNS: u32 = 4;
+/// The time between turns is the minimum election timeout divided by this.
+const TURN_DIVISOR: u32 = 8;
 /// The delay from lease expiry to the first pre-vote. Followers receive the leader's last message at slightly different
 /// times, so this lets the other followers' leases expire too.
 const LEASE_SKEW: Duration = Duration::from_millis(5);
@@ -90,10 +92,11 @@ impl Group {
         // Rotated by shard, so that the shards of one leader get different successors.
         let order = followers.into_iter().cycle().skip(self.shard as usize);
         let first = Duration::from_millis(self.options.election_timeout_max_ms) + LEASE_SKEW;
+        let interval = Duration::from_millis(self.options.election_timeout_min_ms) / TURN_DIVISOR;
         (0..TURNS)
             .zip(order)
             .filter(|(_, follower)| *follower == me)
-            .map(|(turn, _)| first + self.tie_break.window() * turn)
+            .map(|(turn, _)| first + interval * turn)
             .collect()
     }
 }

@@ -5,7 +5,6 @@
 //! leader ignores the trigger.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -32,24 +31,17 @@ pub async fn send_heartbeats(
 }
 
 impl Group {
-    /// Sends a heartbeat if this node leads, unless it has lost contact with its quorum.
-    ///
-    /// Also pauses openraft's timer ticks while there is a leader, since they are needed only for elections. They
-    /// resume at most two heartbeat intervals after the leader's last message, before any election is due.
+    /// Sends a heartbeat if this node leads, unless it has lost contact with its quorum. Otherwise checks the connection
+    /// to the leader.
     pub(crate) async fn heartbeat(self: &Arc<Self>, reaches: impl Fn(NodeId) -> bool) {
         let leads = {
             let metrics = self.raft.server_metrics();
             let now = metrics.borrow_watched();
             now.state == ServerState::Leader
         };
-        let heard = self.heard.swap(false, Ordering::Relaxed);
-        let is_silent = !leads && !heard;
-        self.raft.runtime_config().tick(is_silent);
-        if is_silent {
+        if !leads {
             self.schedule_early_election();
-        }
-        if leads
-            && !self.withholds_heartbeats(reaches)
+        } else if !self.withholds_heartbeats(reaches)
             && let Err(error) = self.raft.trigger().heartbeat().await
         {
             phalanx_base::debug!(shard = self.shard, %error, "failed to send a heartbeat: the raft group stopped");

@@ -88,8 +88,9 @@ impl Group {
             return Err("the group is not initialized".to_owned());
         };
         if progress.configs.len() > 1 {
-            // An earlier leader died during joint consensus. Finish its change even if `goal` differs: if one
-            // leader finished it and another reverted it, the two could commit with disjoint quorums.
+            // An earlier leader died during joint consensus. Finish its change even if `goal` differs. A leader
+            // of the last release may finish it before committing in its term, so reverting it here could let the two
+            // commit with disjoint quorums.
             self.change(from, ChangeMembers::ReplaceAllVoters(voters.clone()))
                 .await?;
             return Ok(None);
@@ -218,7 +219,7 @@ impl Group {
         });
         Ok(GroupProgress {
             configs: membership.get_joint_config().clone(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             log_id: *now.membership_config.log_id(),
             last: now.last_log_index.map_or(0, |last| last + 1),
             matched: matched.collect(),

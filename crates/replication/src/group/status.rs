@@ -75,7 +75,7 @@ impl Group {
         ShardView {
             shard: self.shard,
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             changing: !becoming.is_empty() || !applied,
             becoming,
             leader: now.current_leader,
@@ -169,7 +169,7 @@ impl Group {
     /// stops after two lease durations instead of one.
     ///
     /// openraft's `quorum_loss_probe_interval` is not used, because it considers only missing responses and would
-    /// turn disk stalls into elections.
+    /// turn every pause of the followers into an election.
     pub(super) fn withholds_heartbeats(&self, reaches: impl Fn(NodeId) -> bool) -> bool {
         let lease = Duration::from_millis(self.options.election_timeout_max_ms);
         let Some(silence) = self.quorum_silence().filter(|silence| *silence > lease) else {

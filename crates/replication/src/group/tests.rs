@@ -7,7 +7,6 @@ mod races;
 mod rests;
 mod suspend;
 mod thrown;
-mod ties;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -447,6 +446,11 @@ async fn who_has_two_reasons_not_to_stand_for_election_needs_to_lose_both() {
     let (mut members, _, term) = Box::pin(three_led_by_the_first()).await;
     let mut dead = members.remove(0);
     for member in &members {
+        // A member that lacks an entry could not win.
+        eventually("the log on every replica", || {
+            (log_of(member) == log_of(&dead)).then_some(())
+        })
+        .await;
         member.group.stand_aside(true);
         member.group.retire(Some(NEWEST));
     }

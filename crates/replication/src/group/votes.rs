@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::service::RaftCallError;
@@ -15,13 +16,15 @@ use crate::storage::types::RaftLogId;
 
 impl Group {
     /// Handles a vote request. Refuses it while a lease granted before the restart may still be valid, because the
-    /// leader relies on that lease for reads, and grants are not persisted.
+    /// leader relies on that lease for reads, and grants are not persisted. openraft waits only if its stored vote is a
+    /// follower's, which that of a copied data directory need not be.
     pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
-        let request = wire::vote_ask_from_bytes(request)?;
+        let leader = self.raft.server_metrics().borrow_watched().current_leader;
+        let request = wire::vote_ask_from_bytes(request, leader)?;
         self.check_candidate_knows_removal(request.last_log_id)?;
         self.vote_floor.admit_candidate(request.last_log_id)?;
         // Skip the lease check during a leadership transfer, because the old leader has given up its lease.
-        if !request.leadership_transfer {
+        if request.leadership_transfer_from.is_none() {
             self.check_restart_lease()?;
         }
         self.leader_lease.revoke_before(request.vote.leader_id.term);
@@ -45,25 +48,15 @@ impl Group {
     }
 
     pub(crate) async fn pre_vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
-        let request = wire::vote_ask_from_bytes(request)?;
+        let request = wire::vote_ask_from_bytes(request, None)?;
         self.check_candidate_knows_removal(request.last_log_id)?;
         self.check_restart_lease()?;
-        let candidate = request.vote.leader_id.voted_for;
-        let mut answer = self
-            .raft
-            .pre_vote(request.clone())
-            .await
-            .map_err(RaftCallError::raft)?;
+        let last = request.last_log_id;
+        let answer = self.raft.pre_vote(request).await;
+        let mut answer = answer.map_err(RaftCallError::raft)?;
         // Deny the vote in a normal response rather than with an error. A node that starts from a copied data
         // directory sends pre-votes to learn where the other logs end, and an error would not tell it.
-        answer.vote_granted &= self.vote_floor.admit_candidate(request.last_log_id).is_ok();
-        if answer.vote_granted && self.tie_break.grant(candidate).await {
-            answer = self
-                .raft
-                .pre_vote(request)
-                .await
-                .map_err(RaftCallError::raft)?;
-        }
+        answer.vote_granted &= self.vote_floor.admit_candidate(last).is_ok();
         // Do this check last, because an election may have started while this pre-vote was queued behind a real vote.
         self.vote_guard
             .allows_another()

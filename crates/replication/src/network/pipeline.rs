@@ -1,7 +1,7 @@
 //! Pipelines append requests to one follower.
 //!
 //! Requests start in order on one lane, which preserves that order. Responses are delivered in request order, even if
-//! they arrive out of order. The pipeline stops after a failure, a conflict or a partial success; openraft then
+//! they arrive out of order. The pipeline stops after a failure or a conflict; openraft then
 //! restarts from what the follower has.
 //!
 //! With no entries to send, openraft announces a commit in an empty append. This *commit notice* waits briefly, and is
@@ -21,11 +21,11 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use phalanx_net::rpc::transport::{CallError, CallKind, Lane, Pending};
 use tokio::time::Instant;
 
-use super::{PeerLink, failed, unreadable, wire};
+use super::{Client, failed, unreadable, wire};
 use crate::election::lease::LeaseTime;
 use crate::storage::types::{RaftLogId, TypeConfig};
 
@@ -49,7 +49,7 @@ const FULL_BYTES: usize = 64 * 1024;
 /// Multiplies the append timeout on the bulk lane.
 const BULK_TIMEOUT_FACTOR: u32 = 10;
 
-type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Item = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// A commit notice waiting to piggyback on entries.
 struct CommitNotice {
@@ -78,8 +78,8 @@ struct Sent {
 }
 
 /// The append requests in flight to one follower.
-pub(crate) struct Pipeline<S> {
-    link: PeerLink,
+pub(crate) struct Pipeline<'c, S> {
+    client: &'c Client,
     input: Option<S>,
     notice: Option<CommitNotice>,
     /// The commit index that was last sent to the follower, and when it was sent.
@@ -96,13 +96,13 @@ pub(crate) struct Pipeline<S> {
     broken: bool,
 }
 
-impl<S> Pipeline<S>
+impl<'c, S> Pipeline<'c, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    pub(crate) fn new(link: PeerLink, input: S) -> Self {
+    pub(crate) fn new(client: &'c Client, input: S) -> Self {
         Self {
-            link,
+            client,
             input: Some(input),
             notice: None,
             last_commit_sent: None,
@@ -166,7 +166,7 @@ where
                     self.take(answer);
                     Ok(())
                 }
-                () = self.link.batching.wait_for_delay(self.delayed_until) => {
+                () = self.client.network.batching.wait_for_delay(self.delayed_until) => {
                     self.delayed_until = None;
                     Ok(())
                 }
@@ -209,9 +209,10 @@ where
     fn delay_if_lagging(&mut self, committed: Option<RaftLogId>) {
         if self.confirmed.is_some() && self.confirmed < committed {
             self.delayed_until = self
-                .link
+                .client
+                .network
                 .batching
-                .delay_until(self.link.target, Instant::now());
+                .delay_until(self.client.target, Instant::now());
         }
     }
 
@@ -239,7 +240,8 @@ where
             }
             _ => self.last_commit_sent = Some((request.leader_commit, now)),
         }
-        let bytes = wire::append_to_bytes(self.link.shard, &request).map_err(unreadable)?;
+        let bytes =
+            wire::append_to_bytes(self.client.network.shard, &request).map_err(unreadable)?;
         Ok(Ready {
             bytes,
             has_entries: last.is_some(),
@@ -252,7 +254,11 @@ where
 
     fn lane_for(&self, ready: &Ready) -> Lane {
         let is_crowded = || {
-            let backlog = self.link.peers.backlog(self.link.target, Lane::Raft);
+            let backlog = self
+                .client
+                .network
+                .peers
+                .backlog(self.client.target, Lane::Raft);
             backlog + ready.bytes.len() > RAFT_LANE_BYTES
         };
         if ready.is_old || ready.has_entries && is_crowded() {
@@ -275,15 +281,19 @@ where
         };
         self.lane = lane;
         let response_timeout = match lane {
-            Lane::Bulk => self.link.response_timeout * BULK_TIMEOUT_FACTOR,
-            Lane::Raft | Lane::Command => self.link.response_timeout,
+            Lane::Bulk => self.client.network.response_timeout * BULK_TIMEOUT_FACTOR,
+            Lane::Raft | Lane::Command => self.client.network.response_timeout,
         };
         let kind = CallKind::Append;
-        let (bytes, at) = (held.bytes.len(), LeaseTime::now(&self.link.journal));
+        let (bytes, at) = (
+            held.bytes.len(),
+            LeaseTime::now(&self.client.network.journal),
+        );
         let pending = self
-            .link
+            .client
+            .network
             .peers
-            .begin(self.link.target, lane, kind, held.bytes, response_timeout)
+            .begin(self.client.target, lane, kind, held.bytes, response_timeout)
             .map_err(failed)?;
         self.sent_bytes += bytes;
         self.sent.push_back(Sent {
@@ -303,9 +313,9 @@ where
             return;
         };
         self.sent_bytes -= sent.bytes;
-        let answer = answer
-            .map_err(failed)
-            .and_then(|bytes| wire::append_answer_from_bytes(&bytes).map_err(unreadable));
+        let answer = answer.map_err(failed).and_then(|bytes| {
+            wire::append_answer_from_bytes(&bytes, sent.prev, sent.last).map_err(unreadable)
+        });
         let answer = match answer {
             Ok(answer) => answer,
             Err(error) => {
@@ -313,40 +323,31 @@ where
                 return self.items.push_back(item);
             }
         };
-        self.link.record_grant(sent.term, sent.at, &answer);
-        // Treat this as a protocol error: an append at the start of the log has no previous entry to conflict with.
-        if answer.is_conflict() && sent.prev.is_none() {
-            let text = "the follower reported a log conflict for an append at the start of the log, where no \
-                conflict is possible";
-            let item = self.end(failed(CallError::Refused(text.to_owned())));
-            return self.items.push_back(item);
+        // A conflict is a grant too, because a follower checks the entries only after it has accepted the leader.
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
+            self.client.record_grant(sent.term, sent.at);
         }
         // In an append without entries, the follower has already acknowledged `prev`. A conflict therefore means
         // that it has lost data.
-        if answer.is_conflict() && sent.prev == sent.last {
+        if matches!(answer, Err(AppendError::Conflict { .. })) && sent.prev == sent.last {
             phalanx_base::error!(
-                shard = self.link.shard,
-                peer = self.link.target,
+                shard = self.client.network.shard,
+                peer = self.client.target,
                 "a member lacks entries that it had confirmed, so they are being resent. Either its data \
                  directory was restored from an old copy, or its disk loses synced writes"
             );
         }
-        let whole = match &answer {
-            AppendEntriesResponse::Success => true,
-            AppendEntriesResponse::PartialSuccess(to) => *to == sent.last,
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
-        };
+        let whole = answer == Ok(sent.last);
         self.broken = !whole;
         self.confirmed = sent.last.filter(|_| whole);
-        self.items
-            .push_back(Ok(answer.into_stream_result(sent.prev, sent.last)));
+        self.items.push_back(Ok(answer));
     }
 
     fn end(&mut self, error: RPCError<TypeConfig>) -> Item {
         if self.confirmed.is_some() {
             // Replication to this follower has failed. Stop delaying appends to the other follower, because commits
             // may now depend on it.
-            self.link.batching.suspend();
+            self.client.network.batching.suspend();
         }
         self.broken = true;
         Err(error)

@@ -13,7 +13,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
 };
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::format::record::Record;
@@ -29,6 +30,8 @@ use crate::storage::types::{
 const OTHER: u32 = u32::MAX;
 /// Bytes of an entry before its records.
 const ENTRY_HEAD: usize = 20;
+/// The first protocol that has [`AppendAnswer::HintedConflict`].
+const HINTS_PROTOCOL: u32 = 12;
 
 #[derive(Serialize, Deserialize)]
 struct AppendHead {
@@ -43,6 +46,8 @@ enum AppendAnswer {
     Partial(Option<StoredLogId>),
     Conflict,
     HigherVote(StoredVote),
+    /// A conflict, with samples of the follower's log that spare the leader a bisection.
+    HintedConflict(Vec<StoredLogId>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -198,26 +203,42 @@ fn take_sized(message: &mut Bytes) -> Result<Bytes, CodecError> {
     Ok(message.split_to(len))
 }
 
+/// Encodes a follower's answer for a leader that speaks `protocol`.
 pub(crate) fn append_answer_to_bytes(
-    answer: &AppendEntriesResponse<TypeConfig>,
+    answer: &AppendResult<TypeConfig>,
+    protocol: Option<u32>,
 ) -> Result<Bytes, CodecError> {
     reply(&match answer {
-        AppendEntriesResponse::Success => AppendAnswer::Success,
-        AppendEntriesResponse::PartialSuccess(to) => AppendAnswer::Partial(to.map(Into::into)),
-        AppendEntriesResponse::Conflict => AppendAnswer::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => AppendAnswer::HigherVote(vote.into()),
+        Ok(_) => AppendAnswer::Success,
+        Err(AppendError::Conflict {
+            hint: Some(hint), ..
+        }) if protocol >= Some(HINTS_PROTOCOL) => {
+            AppendAnswer::HintedConflict(hint.log_ids.iter().map(|id| (*id).into()).collect())
+        }
+        Err(AppendError::Conflict { .. }) => AppendAnswer::Conflict,
+        Err(AppendError::HigherVote(vote)) => AppendAnswer::HigherVote(vote.into()),
     })
 }
 
+/// Decodes the answer to an append of the entries after `prev` up to `last`.
 pub(crate) fn append_answer_from_bytes(
     bytes: &[u8],
-) -> Result<AppendEntriesResponse<TypeConfig>, CodecError> {
-    Ok(match codec::from_bytes(bytes)? {
-        AppendAnswer::Success => AppendEntriesResponse::Success,
-        AppendAnswer::Partial(to) => AppendEntriesResponse::PartialSuccess(to.map(Into::into)),
-        AppendAnswer::Conflict => AppendEntriesResponse::Conflict,
-        AppendAnswer::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-    })
+    prev: Option<RaftLogId>,
+    last: Option<RaftLogId>,
+) -> Result<AppendResult<TypeConfig>, CodecError> {
+    let hint = match codec::from_bytes(bytes)? {
+        AppendAnswer::Success => return Ok(Ok(last)),
+        AppendAnswer::Partial(to) => return Ok(Ok(to.map(Into::into))),
+        AppendAnswer::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote.into()))),
+        AppendAnswer::Conflict => None,
+        AppendAnswer::HintedConflict(ids) => {
+            Some(ConflictHint::new(ids.into_iter().map(Into::into).collect()))
+        }
+    };
+    let log_id = prev.ok_or(CodecError::Decode(bincode::error::DecodeError::Other(
+        "the follower reported a conflict at the start of the log, where none is possible",
+    )))?;
+    Ok(Err(AppendError::Conflict { log_id, hint }))
 }
 
 pub(crate) fn vote_ask_to_bytes(
@@ -229,15 +250,25 @@ pub(crate) fn vote_ask_to_bytes(
         &VoteAsk {
             vote: (&request.vote).into(),
             last: request.last_log_id.map(Into::into),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         },
     )
 }
 
-pub(crate) fn vote_ask_from_bytes(bytes: &[u8]) -> Result<VoteRequest<TypeConfig>, CodecError> {
+/// Decodes a vote request at a node that follows `leader`.
+///
+/// openraft wants to know whose transfer an election is, but the message has only a flag. That suffices, because a term
+/// has one leader, and its successor campaigns in the next term. If `leader` leads another term, openraft finds that the
+/// vote is not its own, and keeps its lease.
+pub(crate) fn vote_ask_from_bytes(
+    bytes: &[u8],
+    leader: Option<NodeId>,
+) -> Result<VoteRequest<TypeConfig>, CodecError> {
     let ask: VoteAsk = codec::from_bytes(bytes)?;
-    let mut request = VoteRequest::new(ask.vote.into(), ask.last.map(Into::into));
-    request.leadership_transfer = ask.transfer;
+    let mut request = VoteRequest::<TypeConfig>::new(ask.vote.into(), ask.last.map(Into::into));
+    let term = request.vote.leader_id.term.saturating_sub(1);
+    let from = leader.filter(|_| ask.transfer);
+    request.leadership_transfer_from = from.map(|leader| RaftVote::new_committed(term, leader));
     Ok(request)
 }
 
@@ -373,37 +404,6 @@ mod tests {
     }
 
     #[test]
-    fn votes_answers_and_take_overs_read_back() {
-        let mut ask = VoteRequest::<TypeConfig>::new(
-            RaftVote::new(5, 3),
-            Some(RaftLogId::new_term_index(4, 17)),
-        );
-        ask.leadership_transfer = true;
-        let mut bytes = vote_ask_to_bytes(2, &ask).unwrap();
-        assert_eq!(take_shard(&mut bytes).unwrap(), 2);
-        assert_eq!(vote_ask_from_bytes(&bytes).unwrap(), ask);
-
-        let answer = VoteResponse::<TypeConfig>::new(RaftVote::new(5, 3), None, true);
-        let bytes = vote_answer_to_bytes(&answer).unwrap();
-        assert_eq!(vote_answer_from_bytes(&bytes).unwrap(), answer);
-
-        let last = Some(RaftLogId::new_term_index(4, 17));
-        let ask = TransferLeaderRequest::<TypeConfig>::new(RaftVote::new_committed(4, 1), 3, last);
-        let mut bytes = take_over_to_bytes(2, &ask).unwrap();
-        take_shard(&mut bytes).unwrap();
-        assert_eq!(take_over_from_bytes(&bytes).unwrap(), ask);
-
-        for answer in [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(last),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(RaftVote::new_committed(6, 2)),
-        ] {
-            let bytes = append_answer_to_bytes(&answer).unwrap();
-            assert_eq!(append_answer_from_bytes(&bytes).unwrap(), answer);
-        }
-    }
-    #[test]
     fn raft_of_version_5() {
         let mut golden = Golden::version(11);
         let request = request();
@@ -413,9 +413,12 @@ mod tests {
 
         let last = Some(RaftLogId::new_term_index(4, 17));
         let mut ask = VoteRequest::<TypeConfig>::new(RaftVote::new(5, 3), last);
-        ask.leadership_transfer = true;
+        ask.leadership_transfer_from = Some(RaftVote::new_committed(4, 1));
         let stored = golden.check("vote.ask", &vote_ask_to_bytes(2, &ask).unwrap());
-        assert_eq!(vote_ask_from_bytes(&stored.slice(4..)).unwrap(), ask);
+        assert_eq!(
+            vote_ask_from_bytes(&stored.slice(4..), Some(1)).unwrap(),
+            ask
+        );
         let answer = VoteResponse::<TypeConfig>::new(RaftVote::new(5, 3), last, true);
         let stored = golden.check("vote.answer", &vote_answer_to_bytes(&answer).unwrap());
         assert_eq!(vote_answer_from_bytes(&stored).unwrap(), answer);
@@ -428,17 +431,48 @@ mod tests {
             let stored = golden.check(&format!("take_over.answer.{at}"), &written);
             assert_eq!(take_over_answer_from_bytes(&stored).unwrap(), refusal);
         }
-        let answers = [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(last),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(RaftVote::new_committed(6, 2)),
-        ];
-        for (at, answer) in answers.into_iter().enumerate() {
-            let written = append_answer_to_bytes(&answer).unwrap();
+        let prev = RaftLogId::new_term_index(3, 7);
+        let conflict = AppendError::Conflict {
+            log_id: prev,
+            hint: None,
+        };
+        let higher = AppendError::HigherVote(RaftVote::new_committed(6, 2));
+        for (at, answer) in [(0, Ok(last)), (2, Err(conflict)), (3, Err(higher))] {
+            let written = append_answer_to_bytes(&answer, Some(11)).unwrap();
             let stored = golden.check(&format!("append.answer.{at}"), &written);
-            assert_eq!(append_answer_from_bytes(&stored).unwrap(), answer);
+            let read = append_answer_from_bytes(&stored, Some(prev), last);
+            assert_eq!(read.unwrap(), answer);
         }
+        let partial = reply(&AppendAnswer::Partial(last.map(Into::into))).unwrap();
+        let stored = golden.check("append.answer.1", &partial);
+        assert_eq!(
+            append_answer_from_bytes(&stored, None, None).unwrap(),
+            Ok(last)
+        );
         golden.end();
+    }
+
+    #[test]
+    fn a_conflict_has_its_hint_only_for_a_leader_that_can_read_it() {
+        let at = RaftLogId::new_term_index;
+        let conflict = |hint| {
+            Err(AppendError::Conflict {
+                log_id: at(4, 17),
+                hint,
+            })
+        };
+        let hinted = conflict(Some(ConflictHint::new(vec![at(2, 5), at(3, 9)])));
+        let written = |protocol| append_answer_to_bytes(&hinted, protocol).unwrap();
+        let read = |bytes: Bytes| append_answer_from_bytes(&bytes, Some(at(4, 17)), None).unwrap();
+        let mut golden = Golden::version(12);
+        assert_eq!(
+            read(golden.check("append.answer.4", &written(Some(12)))),
+            hinted
+        );
+        golden.end();
+        for older in [None, Some(11)] {
+            assert_eq!(read(written(older)), conflict(None));
+        }
+        assert!(append_answer_from_bytes(&written(Some(12)), None, None).is_err());
     }
 }

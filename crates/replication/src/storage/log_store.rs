@@ -33,7 +33,7 @@ const MAX_DAMAGE_BACKOFFS: u32 = 24;
 
 /// One shard's Raft log and vote. Cheap to clone; clones read the same log.
 #[derive(Debug, Clone)]
-pub struct ShardLog {
+pub(crate) struct ShardLog {
     pub(crate) journal: Journal,
     shard: ShardId,
     /// The log index at which the last read for a follower ended. Each follower has its own clone of this `ShardLog`.
@@ -46,7 +46,7 @@ pub struct ShardLog {
 impl ShardLog {
     /// The log of one shard.
     #[must_use]
-    pub fn new(journal: Journal, shard: ShardId) -> Self {
+    pub(crate) fn new(journal: Journal, shard: ShardId) -> Self {
         Self {
             journal,
             shard,
@@ -54,14 +54,6 @@ impl ShardLog {
             damage_backoffs: 0,
             vote_guard: Arc::default(),
         }
-    }
-
-    /// The id of the entry `distance` before the last, if it exists and is readable.
-    pub(crate) async fn id_before_last(&self, distance: u64) -> Option<RaftLogId> {
-        let last = self.journal.log_bounds(self.shard).ok()??.last_index;
-        let index = last.checked_sub(distance)?;
-        let read = self.read(index, index + 1, READ_BYTES).await.ok()?;
-        read.first().map(|entry| entry.log_id())
     }
 
     async fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<RaftEntry>> {

@@ -18,7 +18,7 @@ use phalanx_base::util::failpoints::crash_point;
 use super::types::{AppendSignal, RaftLogId, TypeConfig};
 
 /// Reports the outcome of one proposal.
-pub struct ProposalResponder<T> {
+pub(crate) struct ProposalResponder<T> {
     done: Option<ProposedCallback>,
     append_signal: Option<Arc<AppendSignal>>,
     _result: PhantomData<fn() -> T>,

@@ -26,7 +26,7 @@ const APPLIED_BYTES: usize = 4 << 20;
 
 /// One shard's index, as openraft's state machine.
 #[derive(Debug)]
-pub struct ShardIndex {
+pub(crate) struct ShardIndex {
     journal: Journal,
     shard: ShardId,
     last: Option<RaftLogId>,
@@ -38,7 +38,7 @@ impl ShardIndex {
     ///
     /// # Errors
     /// When the stored applied state is damaged.
-    pub fn open(journal: Journal, shard: ShardId) -> Result<Self, io::Error> {
+    pub(crate) fn open(journal: Journal, shard: ShardId) -> Result<Self, io::Error> {
         let stored = journal.applied(shard).map_err(journal_error)?;
         let (last, membership) = stored
             .map(|applied| types::applied_from_bytes(&applied.state))
@@ -163,7 +163,7 @@ impl RaftStateMachine<TypeConfig> for ShardIndex {
 
 /// A snapshot builder that holds an already finished snapshot.
 #[derive(Debug)]
-pub struct ShardSnapshot(Option<Result<SnapshotOf<TypeConfig, Vec<u8>>, io::Error>>);
+pub(crate) struct ShardSnapshot(Option<Result<SnapshotOf<TypeConfig, Vec<u8>>, io::Error>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for ShardSnapshot {
     type SnapshotData = Vec<u8>;

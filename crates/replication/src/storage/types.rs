@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::vote::leader_id_std::{CommittedLeaderId, LeaderId};
-use openraft::{BasicNode, LogId, Membership, RaftTypeConfig, StoredMembership};
+use openraft::{BasicNode, ChangeMembers, LogId, Membership, RaftTypeConfig, StoredMembership};
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::format::record::Record;
 use phalanx_net::NodeId;
@@ -22,7 +22,7 @@ use super::responder::ProposalResponder;
 /// The openraft types used by every shard's Raft group. The chosen `LeaderId` type allows at most one leader per term,
 /// as in standard Raft.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TypeConfig;
+pub(crate) struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
     type D = CommandBatch;
@@ -32,10 +32,11 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId<u64, NodeId>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Self::D, Self::NodeId, Self::Node>;
-    type Entry =
-        openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = crate::election::runtime::CoalescingRuntime;
+    type Membership = RaftMembership;
+    type MembershipEdit = ChangeMembers<NodeId, BasicNode>;
+    type Payload = RaftPayload;
+    type Entry = RaftEntry;
+    type AsyncRuntime = crate::election::runtime::SupervisedRuntime;
     type Responder<T>
         = ProposalResponder<T>
     where
@@ -50,16 +51,16 @@ impl RaftTypeConfig for TypeConfig {
 // Concrete types, not openraft's aliases such as `VoteOf<TypeConfig>`. Those are associated types, and a
 // `From` impl for one conflicts with every blanket `From` impl in a user's crate (E0119).
 pub(crate) type Committed = CommittedLeaderId<u64>;
-pub(crate) type RaftEntry =
-    openraft::Entry<Committed, EntryPayload<CommandBatch, NodeId, BasicNode>>;
+pub(crate) type RaftEntry = openraft::Entry<Committed, RaftPayload>;
 pub(crate) type RaftLogId = LogId<Committed>;
 pub(crate) type RaftMembership = Membership<NodeId, BasicNode>;
-pub(crate) type RaftStoredMembership = StoredMembership<Committed, NodeId, BasicNode>;
+pub(crate) type RaftPayload = EntryPayload<CommandBatch, RaftMembership>;
+pub(crate) type RaftStoredMembership = StoredMembership<Committed, RaftMembership>;
 pub(crate) type RaftVote = openraft::Vote<LeaderId<u64, NodeId>>;
 
 /// What one log entry carries: the records of a batch of commands. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct CommandBatch {
+pub(crate) struct CommandBatch {
     pub(crate) records: Arc<[Record]>,
     /// Set if this node proposes the batch.
     pub(crate) append_signal: Option<Arc<AppendSignal>>,
@@ -68,7 +69,7 @@ pub struct CommandBatch {
 impl CommandBatch {
     /// A batch that was read from the local log or received from another node.
     #[must_use]
-    pub fn received(records: Arc<[Record]>) -> Self {
+    pub(crate) fn received(records: Arc<[Record]>) -> Self {
         Self {
             records,
             append_signal: None,
@@ -233,9 +234,7 @@ pub(crate) fn log_id_from_bytes(bytes: &[u8]) -> Result<RaftLogId, CodecError> {
 }
 
 /// The stored form of a payload without commands; `None` for commands.
-pub(crate) fn payload_to_bytes(
-    payload: &EntryPayload<CommandBatch, NodeId, BasicNode>,
-) -> Result<Option<Bytes>, CodecError> {
+pub(crate) fn payload_to_bytes(payload: &RaftPayload) -> Result<Option<Bytes>, CodecError> {
     let stored = match payload {
         EntryPayload::Blank => StoredPayload::Blank,
         EntryPayload::Membership(membership) => StoredPayload::Membership(membership.into()),
@@ -244,9 +243,7 @@ pub(crate) fn payload_to_bytes(
     Ok(Some(codec::seal(ValueType::Entry, 1, &stored)?.into()))
 }
 
-pub(crate) fn payload_from_bytes(
-    bytes: &[u8],
-) -> Result<EntryPayload<CommandBatch, NodeId, BasicNode>, CodecError> {
+pub(crate) fn payload_from_bytes(bytes: &[u8]) -> Result<RaftPayload, CodecError> {
     Ok(match codec::unseal(ValueType::Entry, bytes)? {
         StoredPayload::Blank => EntryPayload::Blank,
         StoredPayload::Membership(config) => EntryPayload::Membership(config.restore()?),

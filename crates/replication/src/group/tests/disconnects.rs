@@ -278,3 +278,19 @@ async fn a_follower_that_stands_aside_leaves_out_its_turn() {
     scene.assert_early_successor(3).await;
     assert_eq!(scene.pre_candidates(), [3]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_ends_only_the_lease_of_the_leader_that_began_it() {
+    let scene = Scene::new().await;
+    let last = Some(RaftLogId::new_term_index(scene.term, 1_000));
+    for (from_term, is_granted) in [(scene.term + 1, false), (scene.term, true)] {
+        let request = VoteRequest {
+            leadership_transfer_from: Some(RaftVote::new_committed(from_term, 1)),
+            ..VoteRequest::new(RaftVote::new(from_term + 1, 2), last)
+        };
+        let request = wire::vote_ask_to_bytes(SHARD, &request).unwrap();
+        let answer = scene.groups[&3].vote(&request[4..]).await.unwrap();
+        let answer = wire::vote_answer_from_bytes(&answer).unwrap();
+        assert_eq!(answer.vote_granted, is_granted, "{from_term}");
+    }
+}

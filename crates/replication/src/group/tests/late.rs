@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 
 use futures_util::StreamExt as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, ConflictHint, VoteResponse};
 use phalanx_actors::replay::ports::Clock;
+use phalanx_net::handshake::PROTOCOL_MAX;
 use phalanx_net::rpc::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
 
 use super::suspend::BootClock;
@@ -26,8 +27,8 @@ pub(super) struct Follower {
     pub(super) appends: Mutex<Vec<(Lane, usize)>>,
     /// The number of entries in each append that had any.
     pub(super) entries: Mutex<Vec<u64>>,
-    /// The commit in each append.
-    pub(super) commits: Mutex<Vec<Option<RaftLogId>>>,
+    /// The term of its last entry, if it sends hints with its conflicts.
+    pub(super) hinted_term: Mutex<Option<u64>>,
     /// Simulated backlog from other shards.
     backlog: AtomicUsize,
     /// The index of its last entry.
@@ -40,30 +41,33 @@ impl Follower {
         assert_eq!(wire::take_shard(&mut payload).unwrap(), SHARD);
         if request.kind == CallKind::Append as u8 {
             let answer = self.store(&wire::append_from_bytes(payload).unwrap());
-            return wire::append_answer_to_bytes(&answer).unwrap();
+            return wire::append_answer_to_bytes(&answer, Some(PROTOCOL_MAX)).unwrap();
         }
         if request.kind == CallKind::TakeOver as u8 {
             return wire::take_over_answer_to_bytes(None).unwrap();
         }
-        let asked = wire::vote_ask_from_bytes(&payload).unwrap();
+        let asked = wire::vote_ask_from_bytes(&payload, None).unwrap();
         let granted = VoteResponse::new(asked.vote, asked.last_log_id, true);
         wire::vote_answer_to_bytes(&granted).unwrap()
     }
 
-    fn store(
-        &self,
-        request: &AppendEntriesRequest<TypeConfig>,
-    ) -> AppendEntriesResponse<TypeConfig> {
+    fn store(&self, request: &AppendEntriesRequest<TypeConfig>) -> AppendResult<TypeConfig> {
         let count = request.entries.len() as u64;
         self.entries.lock().extend((count > 0).then_some(count));
-        self.commits.lock().push(request.leader_commit);
         let from = request.prev_log_id.map_or(0, |prev| prev.index() + 1);
-        if from > self.last.load(Ordering::Acquire) + 1 {
-            return AppendEntriesResponse::Conflict;
+        let last = self.last.load(Ordering::Acquire);
+        if let Some(log_id) = request.prev_log_id.filter(|_| from > last + 1) {
+            let end = |term| ConflictHint::new(vec![RaftLogId::new_term_index(term, last)]);
+            let hint = self.hinted_term.lock().map(end);
+            return Err(AppendError::Conflict { log_id, hint });
         }
         self.last
             .fetch_max((from + count).saturating_sub(1), Ordering::AcqRel);
-        AppendEntriesResponse::Success
+        Ok(request
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(request.prev_log_id))
     }
 
     /// Sets its last log index, and clears `entries`.
@@ -118,7 +122,7 @@ impl Script {
                 held: Mutex::default(),
                 is_deaf: AtomicBool::new(false),
                 entries: Mutex::default(),
-                commits: Mutex::default(),
+                hinted_term: Mutex::default(),
                 backlog: AtomicUsize::new(0),
                 last: AtomicU64::new(0),
                 appends: Mutex::default(),
@@ -280,7 +284,7 @@ async fn a_newcomer_that_has_confirmed_nothing_gets_no_vote_though_the_log_is_sh
     assert!(group.raft.voter_ids().eq([1, 2, 3]));
 }
 
-/// openraft credits the late response to the commit notice, which was sent later.
+/// The late response also acknowledges the commit notice, which was made later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_answer_renews_no_lease() {
     let script = Script::new([2, 3]);
@@ -331,7 +335,7 @@ async fn the_index_is_read_after_an_answer_to_a_later_request() {
     group.shutdown().await;
 }
 
-/// openraft credits the second entry's response to the first entry's commit notice, so its read check passes.
+/// The responses to the entries also acknowledge commit notices that were made after the read began.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_among_writes_waits_for_its_own_answer() {
     let script = Script::new([2, 3]);

@@ -23,16 +23,10 @@ async fn heir(lacking: u64) -> (Script, Arc<Group>, tempfile::TempDir) {
         entries: entries.collect(),
         leader_commit: None,
     };
-    assert!(
-        group
-            .raft
-            .append_entries(request)
-            .await
-            .unwrap()
-            .is_success()
-    );
+    assert!(group.raft.append_entries(request).await.unwrap().is_ok());
     script.0[&2].begin_with(LAST);
     script.0[&3].begin_with(LAST - lacking);
+    *script.0[&3].hinted_term.lock() = Some(first + 1);
     group.stand_aside(false);
     has_all(&script, &group).await;
     (script, group, dir)
@@ -50,7 +44,7 @@ async fn has_all(script: &Script, group: &Arc<Group>) {
 
 #[tokio::test]
 async fn a_follower_is_sent_what_it_lacks_and_little_else() {
-    for (lacking, most_messages) in [(0, 2), (3, 2), (40, 6), (5_000, 35)] {
+    for (lacking, most_messages) in [(0, 2), (3, 4), (40, 4), (5_000, 22)] {
         let (script, group, _dir) = heir(lacking).await;
         let sent = script.0[&3].entries.lock().clone();
         assert!(sent.len() <= most_messages, "{lacking}: {sent:?}");
@@ -62,9 +56,11 @@ async fn a_follower_is_sent_what_it_lacks_and_little_else() {
     }
 }
 
+/// A follower of the last release sends no hints.
 #[tokio::test]
 async fn a_follower_that_forgets_what_it_was_found_to_have_gets_it_again() {
     let (script, group, _dir) = heir(0).await;
+    *script.0[&3].hinted_term.lock() = None;
     script.0[&3].begin_with(LAST / 3);
     has_all(&script, &group).await;
     group.shutdown().await;

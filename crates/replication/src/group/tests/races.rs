@@ -1,53 +1,11 @@
-//! The races of openraft that this crate closes; the README describes them.
+//! A follower that loses entries, and changes of the voters that are interrupted.
 
-use futures_util::{StreamExt as _, stream};
-use openraft::entry::RaftEntry as _;
-use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use openraft::storage::RaftLogReader as _;
-use openraft::{ChangeMembers, EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _};
+use openraft::{ChangeMembers, EntryPayload};
 
-use super::late::{Script, first_of_three, journal_on, leader_with};
+use super::late::{Script, first_of_three, leader_with};
 use super::*;
-use crate::network::Client;
-use crate::storage::types::{RaftEntry, RaftMembership, RaftVote};
-
-/// The heartbeat client and the replication client for node 2, created in openraft's order.
-async fn clients(script: &Script) -> (Client, Client, tempfile::TempDir) {
-    let dir = tempfile::tempdir().unwrap();
-    let log = ShardLog::new(journal_on(&MemoryDisk::default(), dir.path()), SHARD);
-    let peers = Arc::new(script.clone());
-    let batching = Arc::new(FollowerBatching::new(Duration::ZERO));
-    let tie_break = Arc::new(TieBreak::new(1, LONG));
-    let mut network = Network::new(SHARD, log, peers, Arc::default(), batching, LONG, tie_break);
-    let node = BasicNode::default();
-    let heartbeats = network.new_heartbeat_client(2, &node).await;
-    (heartbeats, network.new_client(2, &node).await, dir)
-}
-
-fn log_id(term: u64, index: u64) -> RaftLogId {
-    RaftLogId::new_term_index(term, index)
-}
-
-/// A request of the leader of term 2, with the entries after `prev` up to `last`.
-fn append(prev: u64, last: u64, commit: Option<RaftLogId>) -> AppendEntriesRequest<TypeConfig> {
-    let entry = |index| RaftEntry::new(log_id(2, index), EntryPayload::Blank);
-    AppendEntriesRequest {
-        vote: RaftVote::new_committed(2, 1),
-        prev_log_id: Some(log_id(2, prev)),
-        entries: (prev + 1..=last).map(entry).collect(),
-        leader_commit: commit,
-    }
-}
-
-/// Sends the requests on one stream, and returns all responses.
-async fn send(
-    client: &mut Client,
-    requests: Vec<AppendEntriesRequest<TypeConfig>>,
-) -> Vec<StreamAppendResult<TypeConfig>> {
-    let responses = client.stream_append(stream::iter(requests), RPCOption::new(LONG));
-    responses.await.unwrap().map(Result::unwrap).collect().await
-}
+use crate::storage::types::RaftMembership;
 
 /// A leader of nodes 1, 2 and 3 that sends no heartbeats and whose timeouts outlast the test.
 async fn calm_leader(script: &Script) -> (Arc<Group>, u64, tempfile::TempDir) {
@@ -69,18 +27,6 @@ fn matched(group: &Group, node: NodeId) -> Option<RaftLogId> {
 /// Waits until the metrics reflect all responses that openraft's tasks have reported.
 async fn flush_metrics(group: &Group) {
     group.raft.with_raft_state(|_| ()).await.unwrap();
-}
-
-#[tokio::test]
-async fn a_request_never_carries_the_commit_of_a_later_term() {
-    let script = Script::new([2]);
-    let (_, mut client, _dir) = clients(&script).await;
-    let [earlier, own, later] = [log_id(1, 0), log_id(2, 1), log_id(3, 9)].map(Some);
-    send(&mut client, vec![append(0, 1, earlier), append(1, 1, own)]).await;
-    send(&mut client, vec![append(1, 2, own), append(2, 2, later)]).await;
-    send(&mut client, vec![append(2, 3, later)]).await;
-    let commits = script.0[&2].commits.lock().clone();
-    assert_eq!(commits, [earlier, own, own, None, None]);
 }
 
 #[tokio::test]
@@ -129,27 +75,6 @@ async fn a_late_success_does_not_count_after_a_log_reversion() {
     .await;
     assert!(learner.last.load(Ordering::Acquire) > RECORDS);
     group.shutdown().await;
-}
-
-#[tokio::test]
-async fn a_log_reversion_after_an_answered_probe_is_reported_on_the_next_stream_too() {
-    let script = Script::new([2]);
-    let (mut heartbeats, mut client, _dir) = clients(&script).await;
-    let probe = || vec![append(0, 1, None)];
-    let success = Ok(Some(log_id(2, 1)));
-    let conflict = Err(StreamAppendError::Conflict(log_id(2, 1)));
-    let responses = client.stream_append(stream::iter(probe()), RPCOption::new(LONG));
-    let mut responses = responses.await.unwrap().map(Result::unwrap);
-    assert_eq!(responses.next().await.as_ref(), Some(&success));
-
-    script.0[&2].begin_with(0);
-    let heartbeat = send(&mut heartbeats, vec![append(1, 1, None)]).await;
-    assert_eq!(heartbeat, [Ok(None)]);
-
-    assert_eq!(responses.next().await.as_ref(), Some(&conflict));
-    drop(responses);
-    assert_eq!(send(&mut client, probe()).await, [conflict]);
-    assert_eq!(send(&mut client, probe()).await, [success]);
 }
 
 /// Commits the joint membership of an interrupted change.

@@ -2,9 +2,9 @@
 
 use futures_util::{StreamExt as _, stream};
 use openraft::entry::RaftEntry as _;
-use openraft::network::RPCOption;
+use openraft::network::{NetStreamAppend as _, RPCOption};
 use openraft::raft::AppendEntriesRequest;
-use openraft::{EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _};
+use openraft::{EntryPayload, RaftNetworkFactory as _};
 
 use super::late::{Script, first_of_three, journal_on, leader_with};
 use super::*;
@@ -134,8 +134,7 @@ async fn a_follower_rests_only_once_it_has_caught_up() {
     );
     let dir = tempfile::tempdir().unwrap();
     let log = ShardLog::new(journal_on(&MemoryDisk::default(), dir.path()), SHARD);
-    let tie_break = Arc::new(TieBreak::new(1, LONG));
-    let mut network = Network::new(SHARD, log, peers, Arc::default(), pace, LONG, tie_break);
+    let mut network = Network::new(SHARD, &log, peers, Arc::default(), pace, LONG);
     let mut client = network.new_client(3, &BasicNode::default()).await;
     let answers = client
         .stream_append(requests, RPCOption::new(LONG))

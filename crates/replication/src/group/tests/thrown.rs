@@ -40,10 +40,10 @@ async fn it_votes_for_nobody_who_lacks_what_came_before_its_end() {
     let group = Group::start(SHARD, journal, peers, options).await.unwrap();
     // Wait out any lease that the previous process granted.
     tokio::time::sleep(LEASE * 2).await;
-    let asked = |term, last: Option<(u64, u64)>, leadership_transfer| {
+    let asked = |term, last: Option<(u64, u64)>, is_transfer: bool| {
         let last = last.map(|(term, index)| RaftLogId::new(Committed::from(term), index));
         let request = VoteRequest {
-            leadership_transfer,
+            leadership_transfer_from: is_transfer.then(|| RaftVote::new_committed(term - 1, 2)),
             ..VoteRequest::new(RaftVote::new(term, 3), last)
         };
         let mut request = wire::vote_ask_to_bytes(SHARD, &request).unwrap();
@@ -51,8 +51,8 @@ async fn it_votes_for_nobody_who_lacks_what_came_before_its_end() {
         request
     };
     for last in [None, Some((2, 90)), Some((3, 40))] {
-        for leadership_transfer in [false, true] {
-            let request = asked(9, last, leadership_transfer);
+        for is_transfer in [false, true] {
+            let request = asked(9, last, is_transfer);
             for refused in [group.vote(&request).await, group.pre_vote(&request).await] {
                 let refused = refused.unwrap_err().to_string();
                 assert!(refused.contains("discarded"), "{refused}");

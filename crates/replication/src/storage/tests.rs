@@ -15,10 +15,11 @@ use openraft::type_config::alias::{EntryOf, LogIdOf};
 use openraft::{EntryPayload, StorageError};
 use phalanx_actors::replay::ports::SystemClock;
 use phalanx_journal::{Identity, Journal, JournalOptions, MemoryDisk, Storage};
-use phalanx_replication::storage::log_store::ShardLog;
-use phalanx_replication::storage::state_machine::ShardIndex;
-use phalanx_replication::storage::types::TypeConfig;
 use tempfile::TempDir;
+
+use super::log_store::ShardLog;
+use super::state_machine::ShardIndex;
+use super::types::TypeConfig;
 
 /// The storage backend under test.
 #[derive(Clone, Copy)]
