@@ -1,5 +1,7 @@
 //! This build beside the last release, whose binary `PHALANX_OLDER` names. `make upgrade` and `make test-full` set it.
 
+mod faults;
+
 use std::time::Instant;
 
 use harness::backup::balance;
