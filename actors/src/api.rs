@@ -6,6 +6,7 @@ pub mod effects;
 pub mod evolution;
 pub mod inbox;
 pub mod layout;
+pub mod metadata;
 pub mod names;
 pub(crate) mod per_type;
 pub mod presentation;

@@ -76,11 +76,12 @@ pub mod runtime;
 pub mod testkit;
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
+pub use crate::api::metadata::Metadata;
 pub use crate::api::{
     effects, evolution, inbox, names, presentation, projection, publication, transaction, unique,
 };
 #[doc(hidden)]
-pub use crate::api::{layout, request};
+pub use crate::api::{layout, metadata, request};
 #[doc(hidden)]
 pub use crate::runtime::model::CommandModel;
 pub use {jiff, schemars};

@@ -33,7 +33,7 @@ pub use self::fences::{EventFilter, Fences};
 pub use self::formers::Formers;
 pub(crate) use self::inboxes::InboxCode;
 pub(crate) use self::module::Code;
-pub use self::module::{Activation, InvalidModule, Module};
+pub use self::module::{Activation, InvalidModule, Module, Writers};
 #[doc(hidden)]
 pub use self::presentation::TrialPresenter;
 pub use self::replay::Replay;

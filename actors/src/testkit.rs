@@ -29,6 +29,7 @@ use crate::api::aggregate::{Aggregate, Context};
 use crate::api::constraints::Constraints;
 use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::schema_of;
+use crate::api::metadata::MetadataBuf;
 use crate::api::per_type;
 use crate::api::presentation::Viewer;
 use crate::format::effects::Action;
@@ -66,6 +67,7 @@ pub fn given<A: Aggregate>(history: impl IntoIterator<Item = A::Event>) -> Given
         now: Timestamp::UNIX_EPOCH,
         principal: None,
         occurred_at: None,
+        metadata: MetadataBuf::default(),
     };
     for event in history {
         given.fold(&event);
@@ -102,6 +104,7 @@ pub struct Given<A: Aggregate> {
     now: Timestamp,
     principal: Option<String>,
     occurred_at: Option<Timestamp>,
+    metadata: MetadataBuf,
 }
 
 impl<A: Aggregate> Given<A> {
@@ -154,6 +157,20 @@ impl<A: Aggregate> Given<A> {
         self
     }
 
+    /// Sets the metadata that `decide` sees for the next commands.
+    ///
+    /// # Panics
+    /// When a node would refuse it.
+    #[must_use]
+    #[track_caller]
+    pub fn metadata(
+        mut self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) -> Self {
+        self.metadata = publication::or_panic(MetadataBuf::new(pairs));
+        self
+    }
+
     /// The state after the history.
     pub fn state(&self) -> &A::State {
         &self.state
@@ -193,18 +210,21 @@ impl<A: Aggregate> Given<A> {
             now: self.now,
             principal: self.principal.as_deref(),
             occurred_at: self.occurred_at,
+            metadata: self.metadata.borrowed(),
         }
     }
 
     #[track_caller]
     fn decide(&mut self, command: A::Command, reactors: &[Reactor<A>]) -> Decided<A> {
         let (aggregate_id, principal) = (self.aggregate_id.clone(), self.principal.clone());
+        let metadata = self.metadata.clone();
         let context = Context {
             aggregate_id: &aggregate_id,
             sequence_number: self.sequence_number,
             now: self.now,
             principal: principal.as_deref(),
             occurred_at: self.occurred_at,
+            metadata: metadata.borrowed(),
         };
         let events = A::decide(&self.state, command, &context)?;
         let mut effects = Effects::<A>::new(&context);

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use phalanx_actors::format::finite;
+use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::request::{CommandRequest, Origin};
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use phalanx_auth::is_valid_principal;
+use phalanx_http::{Code, Problem};
 use serde::Serialize;
 
 use super::{Error, IdempotencyKey};
@@ -28,8 +30,25 @@ impl Draft {
             let cause = "the name is empty, too long, or has a control character";
             return Err(Error::internal("the principal is invalid", &cause));
         }
-        self.request.origin = Origin::said(principal.map(str::to_owned), None);
+        self.set_origin(principal.map(str::to_owned), self.request.metadata().into());
         Ok(())
+    }
+
+    pub(super) fn set_metadata(
+        &mut self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) -> Result<(), Error> {
+        // The application may pass on its own client's text, so this is a 400.
+        let metadata = MetadataBuf::new(pairs)
+            .map_err(|error| Error::new(Problem::new(Code::MalformedBody, error.to_string())))?;
+        let principal = self.request.origin.take().and_then(|it| it.principal);
+        self.set_origin(principal, metadata);
+        Ok(())
+    }
+
+    fn set_origin(&mut self, principal: Option<String>, metadata: MetadataBuf) {
+        self.request.origin = Origin::said(principal, None);
+        Origin::add_metadata(&mut self.request.origin, metadata);
     }
 
     pub(super) fn set_key(&mut self, key: IdempotencyKey) -> Result<(), Error> {

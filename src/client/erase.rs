@@ -44,6 +44,15 @@ impl<'a> Erase<'a> {
         self
     }
 
+    /// Sets the [metadata](super::SendCommand::metadata), which the erasure's effects take along.
+    pub fn metadata(
+        mut self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) -> Self {
+        amend(&mut self.draft, |(_, draft)| draft.set_metadata(pairs));
+        self
+    }
+
     /// Erases only if the aggregate has exactly this many events.
     pub fn if_sequence(mut self, sequence_number: u64) -> Self {
         if let Ok((_, draft)) = &mut self.draft {

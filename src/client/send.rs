@@ -52,6 +52,15 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
         self.change(|draft| draft.set_principal(principal.principal()))
     }
 
+    /// Sets the metadata, which is stored with the events, and which `decide` sees as `Context::metadata`. If it breaks
+    /// a limit, the command fails with status 400.
+    pub fn metadata(
+        self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) -> Self {
+        self.change(|draft| draft.set_metadata(pairs))
+    }
+
     /// Sets the idempotency key, which makes a retry safe: repeating the command with the same key returns the
     /// stored reply. With a key, a transient failure is [`SendError::Unknown`], since an earlier call may be stored.
     pub fn key(self, key: impl Into<IdempotencyKey>) -> Self {

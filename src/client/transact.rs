@@ -63,6 +63,15 @@ impl<'a, T: Transaction> SendTransaction<'a, T> {
         self
     }
 
+    /// Sets the [metadata](super::SendCommand::metadata) of the transaction and of its commands.
+    pub fn metadata(
+        mut self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) -> Self {
+        amend(&mut self.draft, |it| it.set_metadata(pairs));
+        self
+    }
+
     /// Sets the idempotency key, which makes a retry safe: repeating the transaction with the same key returns the
     /// stored reply. The key is stored with the transaction's first participant.
     pub fn key(mut self, key: impl Into<IdempotencyKey>) -> Self {

@@ -72,6 +72,24 @@ async fn commands_give_typed_events_rejections_and_conflicts() {
 }
 
 #[tokio::test]
+async fn metadata_and_the_principal_are_set_in_either_order() {
+    let node = TestNode::start(program());
+    let client = node.client();
+    let send = |id: &str| client.send::<Cart>(id, open("Ada"));
+    let pairs = [("reason", "refund")];
+    send("a").metadata(pairs).by("ada").await.unwrap();
+    send("b").by("ada").metadata(pairs).await.unwrap();
+    for id in ["a", "b"] {
+        let history = node.get(&format!("/v1/aggregates/cart/{id}/events"));
+        let event = history.send().json()[0].take();
+        assert_eq!(event["authid"], "ada", "{event}");
+        assert_eq!(event["metareason"], "refund", "{event}");
+    }
+    let refused = send("c").metadata([("Reason", "")]).await.unwrap_err();
+    assert_eq!(Error::from(refused).status(), 400);
+}
+
+#[tokio::test]
 async fn bad_input_is_refused_with_its_cause_and_stores_nothing() {
     let node = TestNode::start_with(program(), |settings| settings.http.max_body_bytes = 4096);
     let client = node.client();

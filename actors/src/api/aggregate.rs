@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::effects::{Effects, Guard, GuardError};
 use super::evolution::Upcasters;
+use super::metadata::Metadata;
 use super::presentation::Presenter;
 use super::unique::Unique;
 
@@ -159,10 +160,12 @@ pub struct Context<'a> {
     /// When the command happened in the real world, if the client says so. It is not checked and may be later than
     /// `now`, so the domain must validate it. For the command of a cron timer, it is the timer's due time.
     pub occurred_at: Option<Timestamp>,
+    /// The command's metadata, which is stored with the events. An effect has that of the event that set it off.
+    pub metadata: Metadata<'a>,
 }
 
 impl<'a> Context<'a> {
-    /// The context of a command that has neither a principal nor `occurred_at`.
+    /// The context of a command without a principal, `occurred_at` or metadata.
     #[doc(hidden)]
     #[must_use]
     pub fn new(aggregate_id: &'a str, sequence_number: u64, now: Timestamp) -> Self {
@@ -172,6 +175,7 @@ impl<'a> Context<'a> {
             now,
             principal: None,
             occurred_at: None,
+            metadata: Metadata::NONE,
         }
     }
 }

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use super::aggregate::Aggregate;
 use super::effects::transactions::json_transaction;
 use super::effects::{EffectError, delivery};
+use super::metadata::MetadataBuf;
 use super::names::StreamName;
 use super::transaction::Transaction;
 use crate::format::effects::JsonCommand;
@@ -193,8 +194,10 @@ impl Attributes {
 /// Collects the commands that one event maps to. If any has an error, such as an invalid id, none is sent.
 #[derive(Debug)]
 pub struct Commands {
-    /// Target, command and retryable rejection codes. Only a module can leave the codes out.
-    pub(crate) list: Vec<(StreamName, JsonCommand, Option<Vec<String>>)>,
+    /// Target, command, retryable rejection codes and metadata. Only a module can leave the codes out.
+    pub(crate) list: Vec<(StreamName, JsonCommand, Option<Vec<String>>, MetadataBuf)>,
+    /// The metadata of the next commands.
+    metadata: MetadataBuf,
     pub(crate) mistake: Option<CommandsError>,
 }
 
@@ -210,8 +213,26 @@ impl Commands {
     pub(crate) fn new() -> Self {
         Self {
             list: Vec::new(),
+            metadata: MetadataBuf::default(),
             mistake: None,
         }
+    }
+
+    /// Sets the metadata of the commands and transactions that follow. If it is invalid, the event is
+    /// [refused](Self::refuse).
+    pub fn metadata(
+        &mut self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) {
+        match MetadataBuf::new(pairs) {
+            Ok(metadata) => self.metadata = metadata,
+            Err(error) => self.refuse(error.to_string()),
+        }
+    }
+
+    fn push(&mut self, target: StreamName, command: JsonCommand, codes: Vec<String>) {
+        let metadata = self.metadata.clone();
+        self.list.push((target, command, Some(codes), metadata));
     }
 
     /// Sends a command to the aggregate of type `T` with this id. Commands for one aggregate run in order, and a
@@ -234,7 +255,7 @@ impl Commands {
         let code = |it: &T::Rejection| variant::code_and_fields(it).map(|(code, _)| code);
         let codes: Result<Vec<String>, _> = rejections.iter().map(code).collect();
         match (delivery::<T>(id, &command), codes) {
-            (Ok(sent), Ok(codes)) => self.list.push((sent.target, sent.command, Some(codes))),
+            (Ok(sent), Ok(codes)) => self.push(sent.target, sent.command, codes),
             (Err(error), _) => _ = self.mistake.get_or_insert(CommandsError::Command(error)),
             (_, Err(error)) => _ = self.mistake.get_or_insert(CommandsError::Rejection(error)),
         }
@@ -255,7 +276,7 @@ impl Commands {
     ) {
         let codes: Vec<String> = codes.iter().map(|code| (*code).to_owned()).collect();
         match json_transaction(&transaction) {
-            Ok(command) => self.list.push((unknown_home(), command, Some(codes))),
+            Ok(command) => self.push(unknown_home(), command, codes),
             Err(error) => _ = self.mistake.get_or_insert(CommandsError::Command(error)),
         }
     }

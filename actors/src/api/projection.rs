@@ -29,6 +29,7 @@ use std::fmt::Debug;
 use jiff::Timestamp;
 
 use super::evolution::mask_newer_build;
+use super::metadata::Metadata;
 use super::names::Position;
 use crate::replay::rules::RuleError;
 
@@ -156,6 +157,8 @@ pub struct EventMeta<'a> {
     pub principal: Option<&'a str>,
     /// When the event happened in the real world, if the client sent that time with the command.
     pub occurred_at: Option<Timestamp>,
+    /// The metadata of the event's command.
+    pub metadata: Metadata<'a>,
 }
 
 /// The result of a handler.

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::aggregate::Aggregate;
+use super::metadata::Metadata;
 use super::names::{Position, ShardId};
 use super::projection::EventMeta;
 use crate::format::record::{Record, RecordView};
@@ -137,7 +138,7 @@ impl<E: 'static> Mappings<E> {
     /// Maps the erasure of an aggregate of this type to the aggregate's last message. Earlier messages that are still
     /// undelivered at the time of the erasure are dropped.
     ///
-    /// `map` gets only the metadata that a purge leaves, so `principal` and `occurred_at` are `None`.
+    /// `map` gets only what a purge leaves, so `principal` and `occurred_at` are `None`, and `metadata` is empty.
     #[must_use]
     pub fn on_erased<A: Aggregate>(mut self, map: ErasedFn<E>) -> Self {
         self.erased.push((A::TYPE, map));
@@ -156,6 +157,7 @@ pub(crate) fn tombstone_meta(shard: ShardId, tombstone: &Record) -> EventMeta<'_
         time: Timestamp::from_microsecond(tombstone.time_us).unwrap_or_default(),
         principal: None,
         occurred_at: None,
+        metadata: Metadata::NONE,
     }
 }
 
@@ -261,6 +263,7 @@ impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
                     time: Timestamp::from_microsecond(record.time_us).unwrap_or_default(),
                     principal: Some(metadata.principal).filter(|name| !name.is_empty()),
                     occurred_at: metadata.occurred_at(),
+                    metadata: metadata.pairs,
                 };
                 for (part, event) in upcast.events().iter().enumerate() {
                     let public = match self {

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::metadata::{Metadata, MetadataBuf};
 use super::names::{Position, StreamName};
 use crate::format::effects::EffectId;
 use crate::format::erasure::ERASE_COMMAND;
@@ -42,7 +43,7 @@ pub struct CommandRequest {
     pub dry_run: bool,
     /// W3C `traceparent`, checked by the transport.
     pub traceparent: Option<Box<str>>,
-    /// Who sent the command and its `occurred_at` time, if given.
+    /// Who sent the command, its `occurred_at` time and its metadata, if given.
     pub origin: Option<Box<Origin>>,
     /// Set if the idempotency key never expires. Only a command with a key may have it; see [`Self::lasting`].
     pub lasting: Option<Arc<Lasting>>,
@@ -71,6 +72,21 @@ impl CommandRequest {
             is_internal: false,
             request_digest: None,
         }
+    }
+
+    /// Adds metadata, unless it is empty.
+    #[must_use]
+    pub fn with_metadata(mut self, metadata: MetadataBuf) -> Self {
+        Origin::add_metadata(&mut self.origin, metadata);
+        self
+    }
+
+    /// The command's metadata, which is usually empty.
+    #[must_use]
+    #[inline]
+    pub fn metadata(&self) -> Metadata<'_> {
+        let origin = self.origin.as_deref();
+        origin.map_or(Metadata::NONE, |it| it.metadata.borrowed())
     }
 
     /// Turns this into the built-in erase command, by replacing its name and body.
@@ -131,13 +147,15 @@ impl Lasting {
 
 /// The origin of a command. It is stored with the events, and is not part of the fingerprint that identifies
 /// a retry.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Origin {
     /// The authenticated sender, as given to the transport; never empty.
     pub principal: Option<String>,
     /// When the action happened according to the client, in whole microseconds. It is stored next to the server's
     /// timestamp, and does not affect the order of events.
     pub occurred_at: Option<Timestamp>,
+    /// What the sender said about the command.
+    pub metadata: MetadataBuf,
 }
 
 impl Origin {
@@ -149,8 +167,17 @@ impl Origin {
             Box::new(Self {
                 principal,
                 occurred_at,
+                metadata: MetadataBuf::default(),
             })
         })
+    }
+
+    /// Sets the metadata of a request's origin, unless it is empty.
+    #[inline]
+    pub fn add_metadata(origin: &mut Option<Box<Self>>, metadata: MetadataBuf) {
+        if !metadata.is_empty() {
+            origin.get_or_insert_default().metadata = metadata;
+        }
     }
 }
 

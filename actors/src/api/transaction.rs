@@ -20,6 +20,7 @@ use self::members::{
 };
 use super::aggregate::Aggregate;
 use super::layout::Layout;
+use super::metadata::Metadata;
 use super::names::StreamName;
 use super::request::{Answer, Failure, FailureKind};
 use crate::format::finite;
@@ -261,6 +262,12 @@ impl<'a> Tx<'a> {
     #[must_use]
     pub fn occurred_at(&self) -> Option<Timestamp> {
         self.members.occurred_at()
+    }
+
+    /// The transaction's metadata, which its commands get too.
+    #[must_use]
+    pub fn metadata(&self) -> Metadata<'_> {
+        self.members.metadata()
     }
 
     pub(crate) fn new(streams: &'a [StreamName], members: &'a mut dyn Members) -> Self {

@@ -196,6 +196,7 @@ mod tests {
             depth: 1,
             parked: None,
             resend: 0,
+            metadata: Default::default(),
         }
     }
 

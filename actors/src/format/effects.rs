@@ -24,6 +24,7 @@ use super::record::{
     Draft, EncodedEvents, FLAG_EFFECTS, FLAG_GENERATED_KEY, Record, RecordHead, RecordTrailer,
     RecordView,
 };
+use crate::api::metadata::MetadataBuf;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::Precondition;
 
@@ -260,6 +261,9 @@ pub struct PendingEffect {
     /// Which resend of a [rejected](rejections) effect this is, or 0. It is part of the keys.
     #[serde(skip)]
     pub resend: u32,
+    /// The metadata of the triggering event. The index keeps it after the other fields, and it is sent to no other node.
+    #[serde(skip)]
+    pub metadata: MetadataBuf,
 }
 
 /// The idempotency key of an effect's command. It contains spaces, which clients' keys cannot. It includes the event's
@@ -328,7 +332,7 @@ pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
     if section.effects.is_empty() {
         return Ok(changes);
     }
-    let principal = view.metadata()?.principal;
+    let circumstances = view.metadata()?;
     let correlation_id = correlation_id(&view.head, section.cause.as_ref());
     let depth = section.cause.as_ref().map_or(0, |cause| cause.depth);
     let fired_due_us = section.cause.as_ref().and_then(|cause| cause.timer_due_us);
@@ -348,11 +352,12 @@ pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
                     time_us: record.time_us,
                     delivery: *delivery,
                     correlation_id: correlation_id.to_owned(),
-                    principal: principal.to_owned(),
+                    principal: circumstances.principal.to_owned(),
                     traceparent: view.head.traceparent.to_owned(),
                     depth: if restarts { 1 } else { depth.saturating_add(1) },
                     parked: None,
                     resend: 0,
+                    metadata: circumstances.pairs.into(),
                 }))
             }
         });

@@ -17,9 +17,10 @@
 //!
 //! An event is `variant index, fields` in bincode, or `0xFF, variant index (bincode), fields (MessagePack)`, or in the
 //! [module](super::modules) encoding. The command metadata may be followed, within its length, by the fingerprint of
-//! the command's canonical body (a bincode `Option<[u8; 16]>`), and the effects section by an `Option<`[`StepId`]`>`. A
-//! [transaction](super::group) header's content comes after that. The schema versions just below [`MIXED`] mark the
-//! records of [erasure](super::erasure); a redacted one ends in zeros.
+//! the command's canonical body (a bincode `Option<[u8; 16]>`), and that by the sender's [`Metadata`] (a bincode string,
+//! format 7). The effects section may be followed by an `Option<`[`StepId`]`>`. A [transaction](super::group) header's
+//! content comes after that. The schema versions just below [`MIXED`] mark the records of [erasure](super::erasure); a
+//! redacted one ends in zeros.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -32,6 +33,7 @@ use super::idempotency::Fingerprint;
 use super::state_hash::StateHash;
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::EventSchema;
+use crate::api::metadata::Metadata;
 use crate::api::names::{Position, StreamName};
 
 /// Set when the command created the aggregate; its reply was 201.
@@ -53,6 +55,9 @@ pub const FLAG_LASTING_KEY: u8 = 128;
 
 /// The schema version of a record whose events differ in version. Each event then starts with its own.
 pub const MIXED: u16 = u16::MAX;
+
+/// The fingerprint of an imported record, which no retry is compared with. Release 0.6.0 and earlier wrote zeros.
+pub(crate) const IMPORTED: [u8; 16] = *b"imported\0\0\0\0\0\0\0\0";
 
 /// The metadata of a record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,14 +83,17 @@ pub struct RecordHead<'a> {
     pub traceparent: &'a str,
 }
 
-/// A command's principal and business time; most commands have neither. Later releases may append fields, which
-/// older readers skip.
+/// A command's principal, business time and sender's metadata; most commands have none of them. Later releases may
+/// append fields, which older readers skip.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandMetadata<'a> {
     /// Who sent the command; empty when that is not known.
     pub principal: &'a str,
     /// The client-supplied business time, in microseconds since the Unix epoch.
     pub occurred_at_us: Option<i64>,
+    /// The sender's keys and values. They are stored apart, and only if there are any.
+    #[serde(skip)]
+    pub pairs: Metadata<'a>,
 }
 
 impl CommandMetadata<'_> {
@@ -93,6 +101,13 @@ impl CommandMetadata<'_> {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    pub(crate) fn without_pairs(self) -> Self {
+        Self {
+            pairs: Metadata::NONE,
+            ..self
+        }
     }
 
     /// The client-supplied business time.
@@ -162,6 +177,13 @@ impl Record {
     /// Sequence number of the last event.
     pub(crate) fn last_sequence(&self) -> u64 {
         (self.first_sequence + u64::from(self.event_count)).saturating_sub(1)
+    }
+
+    /// Whether it holds a sender's [`Metadata`].
+    pub(super) fn has_pairs(&self) -> bool {
+        self.flags & FLAG_METADATA != 0
+            && (RecordView::open(&self.bytes).and_then(|it| it.metadata()))
+                .is_ok_and(|it| !it.pairs.is_empty())
     }
 
     /// Encodes a record with only what a fold reads. The command, its key and its effects may tell of other aggregates.
@@ -360,7 +382,14 @@ impl Draft {
             out.extend_from_slice(&[0; 8]);
             codec::append(out, head)?;
             out.extend_from_slice(&events.bytes);
-            if canonical_fingerprint.is_some() {
+            if !circumstances.pairs.is_empty() {
+                let all = (
+                    circumstances,
+                    canonical_fingerprint,
+                    circumstances.pairs.stored(),
+                );
+                codec::append_sized_behind(out, &[], &all)?;
+            } else if canonical_fingerprint.is_some() {
                 codec::append_sized_behind(out, &[], &(circumstances, canonical_fingerprint))?;
             } else if !circumstances.is_empty() {
                 codec::append_sized_behind(out, &[], &circumstances)?;
@@ -493,31 +522,36 @@ impl<'a> RecordView<'a> {
         Some(StateHash::read(last))
     }
 
-    /// The command's principal and business time.
+    /// The command's principal, business time and sender's metadata.
     ///
     /// # Errors
     /// When the metadata is flagged but malformed.
     pub fn metadata(&self) -> Result<CommandMetadata<'a>, CodecError> {
+        Ok(self.command_section()?.0)
+    }
+
+    /// The command metadata, and the fingerprint of the canonical body.
+    fn command_section(&self) -> Result<(CommandMetadata<'a>, Option<[u8; 16]>), CodecError> {
         if self.head.flags & FLAG_METADATA == 0 {
-            return Ok(CommandMetadata::default());
+            return Ok((CommandMetadata::default(), None));
         }
         let (section, _) = codec::take_sized(self.after_events()?)?;
-        Ok(codec::take_borrowed(section)?.0)
+        let (mut metadata, mut rest) = codec::take_borrowed::<CommandMetadata<'a>>(section)?;
+        let mut canonical = None;
+        if !rest.is_empty() {
+            (canonical, rest) = codec::take_borrowed(rest)?;
+        }
+        if !rest.is_empty() {
+            metadata.pairs = Metadata::from_stored(codec::take_borrowed::<&str>(rest)?.0);
+        }
+        Ok((metadata, canonical))
     }
 
     /// The fingerprint of the command.
     pub(crate) fn fingerprint(&self) -> Result<Fingerprint, CodecError> {
-        let mut canonical = None;
-        if self.head.flags & FLAG_METADATA != 0 {
-            let (section, _) = codec::take_sized(self.after_events()?)?;
-            let (_, rest) = codec::take_borrowed::<CommandMetadata<'_>>(section)?;
-            if !rest.is_empty() {
-                (canonical, _) = codec::take_borrowed(rest)?;
-            }
-        }
         Ok(Fingerprint {
             exact: self.head.fingerprint,
-            canonical,
+            canonical: self.command_section()?.1,
         })
     }
 

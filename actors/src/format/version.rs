@@ -20,7 +20,8 @@ pub(crate) const STATE_TAILS: u32 = 7;
 /// `accepted_format` has reached that.
 #[must_use]
 pub fn required(record: &Record) -> u32 {
-    match modules::needs_format_7(record) || rejections::needs_format(record) {
+    let is_new = modules::needs_format_7(record) || rejections::needs_format(record);
+    match is_new || record.has_pairs() {
         true => NEWEST,
         false => BASE,
     }

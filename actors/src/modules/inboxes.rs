@@ -14,6 +14,7 @@ use super::module::Code;
 use super::names::intern;
 use super::request::{Request, ScriptError, Sent};
 use crate::api::inbox::{Attributes, Commands, Headers, Record};
+use crate::api::metadata::MetadataBuf;
 use crate::api::names::StreamName;
 use crate::format::variant::{self, Mismatch, brief};
 use crate::runtime::inboxes::{InboxCommand, InboxDefinition, Mapping, MappingError, RecordId};
@@ -217,7 +218,11 @@ impl InboxCode {
             }
             let target = StreamName::new(&sent.r#type, &sent.id);
             let target = target.map_err(|_| MappingError::Id(brief(sent.r#type)))?;
-            commands.list.push((target, sent.command, sent.retryable));
+            let metadata = MetadataBuf::new(sent.metadata);
+            let metadata = metadata.map_err(|error| MappingError::Refused(error.to_string()))?;
+            commands
+                .list
+                .push((target, sent.command, sent.retryable, metadata));
         }
         Ok(mapped.id)
     }

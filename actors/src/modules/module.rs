@@ -1,6 +1,6 @@
 //! One version of a module, ready to serve.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -39,6 +39,8 @@ pub struct Activation {
     pub lineage: Vec<u64>,
     /// The revision that activates this version. The events that this version writes carry this number.
     pub revision: u64,
+    /// Which versions have written the module's events.
+    pub writers: Writers,
     /// The module's declarations.
     pub manifest: Arc<Manifest>,
     /// The module's code.
@@ -51,6 +53,22 @@ pub struct Activation {
     /// Whether this version has been replaced, and only runs to update the view rows that it built. It may read events
     /// written by later revisions.
     pub is_former: bool,
+}
+
+/// Tells from an event's revision which version of its module wrote it.
+#[derive(Debug, Default)]
+pub struct Writers {
+    /// The version that each revision has activated.
+    pub versions: BTreeMap<u64, u64>,
+    /// The revision with which a type came from another module.
+    pub adopted: BTreeMap<String, u64>,
+}
+
+impl Writers {
+    pub(super) fn version_of(&self, kind: &str, revision: u64) -> Option<u64> {
+        let is_own = self.adopted.get(kind).is_none_or(|it| revision >= *it);
+        self.versions.get(&revision).copied().filter(|_| is_own)
+    }
 }
 
 impl Activation {
@@ -66,6 +84,7 @@ impl Activation {
             name,
             lineage: vec![1],
             revision,
+            writers: Writers::default(),
             manifest,
             script,
             refolded: 0,
@@ -85,6 +104,7 @@ pub(crate) struct Code {
     uses_earlier_snapshots: AtomicBool,
     pub(super) refolded: u64,
     pub(super) revision: u64,
+    pub(super) writers: Writers,
     pub(super) manifest: Arc<Manifest>,
     pub(super) script: Arc<dyn Script>,
     pub(super) batches: Batches,
@@ -94,6 +114,11 @@ pub(crate) struct Code {
 }
 
 impl Code {
+    /// The module's name.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Identifies this code in snapshots: the upper 32 bits are a hash of the module's name, and the lower 32 bits
     /// are its version.
     pub(super) fn signature(&self) -> u64 {
@@ -165,6 +190,7 @@ impl Module {
             name,
             lineage,
             revision,
+            writers,
             manifest,
             script,
             refolded,
@@ -180,6 +206,7 @@ impl Module {
             uses_earlier_snapshots: AtomicBool::new(true),
             refolded,
             revision,
+            writers,
             manifest,
             script,
             batches: Batches::default(),

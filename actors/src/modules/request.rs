@@ -1,5 +1,6 @@
 //! The interface to a module's code, and the requests that `crates/engine/runtime/main.js` answers.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Not;
 
@@ -11,9 +12,11 @@ use serde_json::value::RawValue;
 use super::calls::HttpReply;
 use super::inboxes::ScriptRecord;
 use super::manifest::Pins;
+use super::module::Code;
 use super::transactions::{Target, TransactionContext};
 use crate::api::aggregate::Context;
 use crate::api::inbox::Headers;
+use crate::api::metadata::Metadata;
 use crate::api::presentation::Identity;
 use crate::api::projection::{EventMeta, HandlerError};
 use crate::api::request::{Failure, FailureKind};
@@ -421,6 +424,9 @@ pub(super) struct Sent {
     pub(super) id: String,
     pub(super) command: JsonCommand,
     pub(super) retryable: Option<Vec<String>>,
+    /// Only an inbox gives its commands their own.
+    #[serde(default)]
+    pub(super) metadata: BTreeMap<String, String>,
 }
 
 /// How data violates a Standard Schema.
@@ -438,6 +444,8 @@ pub(super) struct ScriptContext<'a> {
     now: i64,
     principal: Option<&'a str>,
     occurred_at: Option<i64>,
+    #[serde(skip_serializing_if = "Metadata::is_empty")]
+    metadata: Metadata<'a>,
 }
 
 impl<'a> From<&Context<'a>> for ScriptContext<'a> {
@@ -448,6 +456,7 @@ impl<'a> From<&Context<'a>> for ScriptContext<'a> {
             now: context.now.as_millisecond(),
             principal: context.principal,
             occurred_at: context.occurred_at.map(Timestamp::as_millisecond),
+            metadata: context.metadata,
         }
     }
 }
@@ -460,6 +469,8 @@ pub(super) struct ScriptMeta<'a> {
     time: i64,
     principal: Option<&'a str>,
     occurred_at: Option<i64>,
+    #[serde(skip_serializing_if = "Metadata::is_empty")]
+    metadata: Metadata<'a>,
 }
 
 impl<'a> ScriptMeta<'a> {
@@ -471,6 +482,7 @@ impl<'a> ScriptMeta<'a> {
             time: 0,
             principal: None,
             occurred_at: None,
+            metadata: Metadata::NONE,
         }
     }
 
@@ -482,18 +494,24 @@ impl<'a> ScriptMeta<'a> {
             time: record.head.time_us / 1000,
             principal: Some(metadata.principal).filter(|it| !it.is_empty()),
             occurred_at: metadata.occurred_at().map(Timestamp::as_millisecond),
+            metadata: metadata.pairs,
         })
     }
-}
 
-impl<'a> From<&EventMeta<'a>> for ScriptMeta<'a> {
-    fn from(meta: &EventMeta<'a>) -> Self {
+    /// What a view or a publication of `reader` gets. Metadata stays within the module that received it.
+    pub(super) fn for_reader(reader: &Code, meta: &EventMeta<'a>) -> Self {
+        let is_shown =
+            !meta.metadata.is_empty() && reader.manifest.aggregate(meta.aggregate_type).is_some();
         Self {
             id: meta.aggregate_id,
             sequence: meta.sequence_number,
             time: meta.time.as_millisecond(),
             principal: meta.principal,
             occurred_at: meta.occurred_at.map(Timestamp::as_millisecond),
+            metadata: match is_shown {
+                true => meta.metadata,
+                false => Metadata::NONE,
+            },
         }
     }
 }

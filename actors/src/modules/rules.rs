@@ -18,7 +18,7 @@ use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::{self, CodecError};
 use crate::format::erasure;
 use crate::format::modules::{ModuleEvent, revision_of};
-use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
+use crate::format::record::{EncodedEvents, IMPORTED, Record, RecordView, StoredEvent};
 use crate::format::state_hash::StateHash;
 use crate::format::variant::json_text;
 use crate::format::variant::{self, Mismatch};
@@ -301,6 +301,14 @@ impl Rules for Scripted {
 
     fn runtime(&self) -> Option<u8> {
         Some(self.0.code.manifest.runtime)
+    }
+
+    fn module_version(&self, record: &RecordView<'_>) -> Option<u64> {
+        if record.head.fingerprint == IMPORTED {
+            return None;
+        }
+        let event = ModuleEvent::read(record.events().next()?.ok()?.bytes).ok()?;
+        self.0.code.writers.version_of(self.0.name, event.revision)
     }
 
     fn recorded_hash(&self, record: &Record) -> Option<StateHash> {

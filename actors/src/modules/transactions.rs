@@ -89,6 +89,11 @@ impl TransactionCode {
         })
     }
 
+    /// The name of its module.
+    pub(crate) fn module(&self) -> &str {
+        self.code.name()
+    }
+
     /// Validates a request's body, and calls the module's `participants` function on it. May block the thread.
     pub(crate) fn prepare(
         self: &Arc<Self>,

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde_json::value::RawValue;
 
 pub use super::compare::MAX_EVENTS_BETWEEN;
+use crate::api::metadata::MetadataBuf;
 use crate::api::names::Position;
 use crate::api::request::{EventView, StateView};
 
@@ -49,6 +50,10 @@ pub struct RecordedEvent {
     pub principal: String,
     /// The client-supplied business time.
     pub occurred_at: Option<Timestamp>,
+    /// The command's metadata.
+    pub metadata: MetadataBuf,
+    /// The version of the module that decided it. `None` for a Rust type, an imported event, or if it is not known.
+    pub module_version: Option<u64>,
 }
 
 /// A part of a stream.

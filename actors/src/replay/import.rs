@@ -12,7 +12,7 @@ use crate::api::request::{Failure, FailureKind};
 use crate::format::effects::{self, Section};
 use crate::format::lasting::Cause;
 use crate::format::record::{
-    CommandMetadata, Draft, FLAG_CREATED, FLAG_EFFECTS, FLAG_GENERATED_KEY, RecordHead,
+    CommandMetadata, Draft, FLAG_CREATED, FLAG_EFFECTS, FLAG_GENERATED_KEY, IMPORTED, RecordHead,
     RecordTrailer, flag_if,
 };
 use crate::format::state_hash::Hasher;
@@ -35,7 +35,7 @@ pub struct ForeignEvent<'a> {
     pub causation_id: &'a str,
     /// The command's W3C `traceparent`.
     pub traceparent: &'a str,
-    /// The command's principal and `occurred_at` time.
+    /// The command's principal, `occurred_at` time and metadata.
     pub metadata: CommandMetadata<'a>,
 }
 
@@ -118,7 +118,7 @@ impl StreamImport {
                 time_us: foreign.time_us,
                 command: foreign.command,
                 key: foreign.causation_id,
-                fingerprint: [0; 16],
+                fingerprint: IMPORTED,
                 flags: created | FLAG_GENERATED_KEY | trailer.flags(),
                 traceparent: foreign.traceparent,
             };

@@ -95,6 +95,11 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
         None
     }
 
+    /// The version of this type's module that decided a record, if that is known.
+    fn module_version(&self, _record: &RecordView<'_>) -> Option<u64> {
+        None
+    }
+
     /// Returns the state hash stored in the record, if any. Returns `None` if the record was written by a module
     /// revision that is expected to compute different states.
     fn recorded_hash(&self, record: &Record) -> Option<StateHash> {

@@ -13,6 +13,7 @@ use crate::api::effects::{EffectError, delivery};
 use crate::api::inbox::{
     Attributes, Commands, CommandsError, Decode, Headers, Inbox, JsonInbox, Record,
 };
+use crate::api::metadata::MetadataBuf;
 use crate::api::names::{InvalidId, StreamName};
 use crate::format::effects::JsonCommand;
 use crate::format::idempotency::event_checksum;
@@ -93,6 +94,8 @@ pub struct InboxCommand {
     pub retryable: Option<Vec<String>>,
     /// Tells a repeat of the event from other data under its id, whatever the mapping makes of them.
     pub event_checksum: u16,
+    /// Stored with its events.
+    pub metadata: MetadataBuf,
 }
 
 /// A transaction's idempotency key is stored at one participant, its [home](crate::format::effects::transactions), and
@@ -428,7 +431,7 @@ impl InboxDefinition {
         // mapping leaves the existing keys unchanged.
         let mut counts: HashMap<StreamName, usize> = HashMap::new();
         let list = commands.list.into_iter();
-        let keyed = list.map(|(target, command, retryable)| {
+        let keyed = list.map(|(target, command, retryable, metadata)| {
             let index = counts.entry(target.clone()).or_default();
             let suffix = command.transaction().map_or("", |_| " transaction");
             let key = format!("{KEY_PREFIX}{} {event} {index}{suffix}", self.name);
@@ -439,6 +442,7 @@ impl InboxDefinition {
                 key,
                 retryable,
                 event_checksum,
+                metadata,
             }
         });
         Ok(keyed.collect())

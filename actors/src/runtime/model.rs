@@ -30,7 +30,7 @@ use crate::api::layout::Layout;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, Lasting};
-use crate::format::effects::{BOOKKEEPING_TYPE, transactions};
+use crate::format::effects::{BOOKKEEPING_TYPE, PendingEffect, transactions};
 use crate::format::lasting::Refusal;
 use crate::modules::{Revisions, not_installed};
 use crate::replay::determinism::StateDifferences;
@@ -167,6 +167,18 @@ impl CommandModel {
     #[doc(hidden)]
     pub fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
         self.0.services.require_format(format, what)
+    }
+
+    /// Whether an effect of a shard that this node leads takes its metadata to the target. Fails while the node lacks the
+    /// modules that would tell.
+    #[doc(hidden)]
+    pub fn passes_metadata(&self, shard: ShardId, effect: &PendingEffect) -> Result<bool, Failure> {
+        let term = self.shard(shard).and_then(ShardHandle::serving);
+        term.ok_or_else(closed)?.check_revision()?;
+        let source = effect.id.source.aggregate_type();
+        Ok(self
+            .current_types()
+            .passes_metadata(source, &effect.delivery))
     }
 
     /// The streams whose state comes from older code's snapshot, and that wait for a replay by the current code.

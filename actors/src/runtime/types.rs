@@ -8,6 +8,7 @@ pub(crate) mod decider;
 mod description;
 mod erased;
 mod guard;
+mod metadata;
 mod transactions;
 mod validation;
 mod value_taken;
@@ -350,13 +351,7 @@ impl TypeRegistry {
     #[doc(hidden)]
     #[must_use]
     pub fn is_erasable(&self, aggregate_type: &str) -> bool {
-        let context = Context {
-            aggregate_id: "any",
-            sequence_number: 0,
-            now: jiff::Timestamp::UNIX_EPOCH,
-            principal: None,
-            occurred_at: None,
-        };
+        let context = Context::new("any", 0, jiff::Timestamp::UNIX_EPOCH);
         (self.erased(aggregate_type)).is_some_and(|known| known.rules.is_erasable(&context))
     }
 

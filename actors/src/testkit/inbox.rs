@@ -161,7 +161,7 @@ impl Received {
         );
         let sent = or_panic(mapped)
             .into_iter()
-            .map(|it| (it.target, it.command, it.retryable));
+            .map(|it| (it.target, it.command, it.retryable, it.metadata));
         assert_eq!(sent.collect::<Vec<_>>(), wanted.list);
         self.test
     }

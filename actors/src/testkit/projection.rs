@@ -11,8 +11,10 @@ use std::marker::PhantomData;
 
 use jiff::Timestamp;
 
+use super::publication::or_panic;
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::schema_of;
+use crate::api::metadata::MetadataBuf;
 use crate::api::names::StreamName;
 use crate::api::projection::{
     DecodedEvent, Halt, Key, Loaded, Projection, ProjectionDefinition, Row, Scan, Slice, Value,
@@ -38,6 +40,7 @@ pub fn projecting<P: Projection>() -> Projecting<P> {
         refused: None,
         principal: None,
         occurred_at: None,
+        metadata: MetadataBuf::default(),
         _projection: PhantomData,
     }
 }
@@ -50,6 +53,7 @@ pub struct Projecting<P> {
     refused: Option<String>,
     principal: Option<String>,
     occurred_at: Option<Timestamp>,
+    metadata: MetadataBuf,
     _projection: PhantomData<P>,
 }
 
@@ -68,6 +72,20 @@ impl<P: Projection> Projecting<P> {
     #[must_use]
     pub fn occurred_at(mut self, time: Timestamp) -> Self {
         self.occurred_at = Some(time);
+        self
+    }
+
+    /// Sets the metadata that handlers see for the next events.
+    ///
+    /// # Panics
+    /// When a node would refuse it.
+    #[must_use]
+    #[track_caller]
+    pub fn metadata(
+        mut self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) -> Self {
+        self.metadata = or_panic(MetadataBuf::new(pairs));
         self
     }
 
@@ -100,6 +118,7 @@ impl<P: Projection> Projecting<P> {
         let circumstances = CommandMetadata {
             principal: self.principal.as_deref().unwrap_or_default(),
             occurred_at_us: self.occurred_at.map(Timestamp::as_microsecond),
+            pairs: self.metadata.borrowed(),
         };
         let head = RecordHead {
             stream: stream.as_str(),

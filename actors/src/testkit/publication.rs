@@ -9,6 +9,7 @@ use jiff::Timestamp;
 
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::schema_of;
+use crate::api::metadata::MetadataBuf;
 use crate::api::names::StreamName;
 use crate::api::publication::{AnyState, Mapped, Mappings, Publication, map_tombstone};
 use crate::format::erasure;
@@ -29,6 +30,7 @@ pub fn publishing<P: Publication>() -> Publishing<P> {
         position: 0,
         now: Timestamp::UNIX_EPOCH,
         principal: String::new(),
+        metadata: MetadataBuf::default(),
         published: Vec::new(),
     }
 }
@@ -42,6 +44,7 @@ pub struct Publishing<P: Publication> {
     position: u64,
     now: Timestamp,
     principal: String,
+    metadata: MetadataBuf,
     published: Vec<P::Event>,
 }
 
@@ -57,6 +60,20 @@ impl<P: Publication> Publishing<P> {
     #[must_use]
     pub fn by(mut self, principal: &str) -> Self {
         principal.clone_into(&mut self.principal);
+        self
+    }
+
+    /// Sets the metadata that mappings see for the next events.
+    ///
+    /// # Panics
+    /// When a node would refuse it.
+    #[must_use]
+    #[track_caller]
+    pub fn metadata(
+        mut self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) -> Self {
+        self.metadata = or_panic(MetadataBuf::new(pairs));
         self
     }
 
@@ -92,6 +109,7 @@ impl<P: Publication> Publishing<P> {
         let trailer = RecordTrailer {
             circumstances: CommandMetadata {
                 principal: &self.principal,
+                pairs: self.metadata.borrowed(),
                 ..CommandMetadata::default()
             },
             ..RecordTrailer::default()

@@ -24,10 +24,12 @@ use self::transaction::Deliver;
 pub use self::transaction::TransactionError;
 pub use self::unique::CommandError;
 use super::later;
+use super::publication::or_panic;
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::calls::{Call, CallError, Returned};
 use crate::api::effects::claims::Claim;
 use crate::api::effects::{Effects, Reactor};
+use crate::api::metadata::MetadataBuf;
 use crate::api::names::StreamName;
 use crate::format::effects::Delivery;
 use crate::format::variant::exact;
@@ -51,6 +53,7 @@ pub fn world() -> World {
         calls: BTreeMap::new(),
         transactions: BTreeMap::new(),
         now: Timestamp::UNIX_EPOCH,
+        metadata: MetadataBuf::default(),
         queue: VecDeque::new(),
         timers: BTreeMap::new(),
         timer_slots: BTreeMap::new(),
@@ -68,6 +71,8 @@ pub struct World {
     calls: BTreeMap<&'static str, Box<CallStub>>,
     transactions: BTreeMap<&'static str, Deliver>,
     now: Timestamp,
+    /// That of the test's next requests.
+    metadata: MetadataBuf,
     queue: VecDeque<Pending>,
     timers: BTreeMap<TimerSlot, Pending>,
     /// Keys into `timers`, by aggregate and timer name. An entry stays after its timer fires, so its key may no longer
@@ -101,6 +106,7 @@ struct Pending {
     source: StreamName,
     delivery: Delivery,
     depth: u32,
+    metadata: MetadataBuf,
 }
 
 impl Pending {
@@ -204,6 +210,23 @@ impl World {
         self.now
     }
 
+    /// Sets the metadata of the next commands, transactions and erasures. Their effects take it along.
+    ///
+    /// # Panics
+    /// When a node would refuse it.
+    #[track_caller]
+    pub fn metadata(
+        &mut self,
+        pairs: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    ) {
+        self.metadata = or_panic(MetadataBuf::new(pairs));
+    }
+
+    /// The metadata of a request that `cause` sends, or else the test.
+    fn metadata_of(&self, cause: Option<&Pending>) -> MetadataBuf {
+        cause.map_or(&self.metadata, |it| &it.metadata).clone()
+    }
+
     /// Decides a command, and delivers all resulting effects and due timers. Returns the command's own
     /// events.
     ///
@@ -251,8 +274,10 @@ impl World {
     ) -> Result<Vec<A::Event>, CommandError<A::Rejection>> {
         let stream = stream_of(A::TYPE, id);
         self.assert_not_erased(&stream);
-        let now = self.now;
-        let decided = self.instances_mut::<A>().decide(id, command, now, None);
+        let (now, metadata) = (self.now, self.metadata_of(None));
+        let decided = self
+            .instances_mut::<A>()
+            .decide(id, command, now, None, metadata);
         let result = decided.map(|(events, actions)| {
             self.schedule(&stream, actions, None);
             events

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::support::*;
 use jiff::Timestamp;
 use phalanx_actors::format::record::{CommandMetadata, FLAG_METADATA, RecordView};
+use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
 use phalanx_actors::request::{Answer, CommandRequest, Origin};
 use phalanx_actors::testkit::{given, projecting};
@@ -55,7 +56,7 @@ impl Aggregate for Notes {
         if context.occurred_at.is_some_and(|time| time > context.now) {
             return Err(NotesRejection::NotYet);
         }
-        let late = context.occurred_at.is_some();
+        let late = context.occurred_at.is_some() || context.metadata.get("late").is_some();
         Ok(vec![NotesEvent::Noted { text, late }])
     }
 
@@ -84,7 +85,13 @@ impl Projection for Takers {
                 "takers",
                 Row::default()
                     .with("id", meta.aggregate_id)
-                    .with("by", meta.principal.unwrap_or("nobody"))
+                    .with(
+                        "by",
+                        meta.metadata
+                            .get("for")
+                            .or(meta.principal)
+                            .unwrap_or("nobody"),
+                    )
                     .with("at", at),
             )
         })
@@ -128,6 +135,11 @@ fn decisions_see_who_and_when() {
         .at("2026-11-21T08:30:00Z".parse().unwrap())
         .when(text())
         .then([noted(true)]);
+    given::<Notes>([])
+        .by("ada")
+        .metadata([("late", "yes")])
+        .when(text())
+        .then([noted(true)]);
 }
 
 #[test]
@@ -144,7 +156,10 @@ fn projections_see_who_and_when() {
         .then("takers", row("ada", ""))
         .occurred_at(long_ago())
         .when::<Notes>("a", noted(true))
-        .then("takers", row("ada", "1955-06-07T08:09:10.25Z"));
+        .then("takers", row("ada", "1955-06-07T08:09:10.25Z"))
+        .metadata([("for", "bob")])
+        .when::<Notes>("a", noted(true))
+        .then("takers", row("bob", "1955-06-07T08:09:10.25Z"));
 }
 
 #[tokio::test]
@@ -175,6 +190,7 @@ async fn both_are_stored_with_the_events_and_no_part_of_what_makes_a_command_the
     let ada = |occurred_at_us| CommandMetadata {
         principal: "ada",
         occurred_at_us,
+        ..CommandMetadata::default()
     };
     assert_eq!(said, [ada(Some(-459_791_449_750_000)), ada(None)]);
 
@@ -192,6 +208,19 @@ async fn both_are_stored_with_the_events_and_no_part_of_what_makes_a_command_the
         .collect();
     let name = "ada".to_owned();
     assert_eq!(shown, [(name.clone(), Some(long_ago())), (name, None)]);
+}
+
+#[tokio::test]
+async fn a_decision_sees_the_metadata_and_its_history_shows_it() {
+    let world = World::of::<Notes>(Arc::default()).await;
+    let metadata = MetadataBuf::new([("late", "yes")]).unwrap();
+    let request = note("k-1", ada(None)).with_metadata(metadata.clone());
+    accepted(world.ask("a", request).await);
+    assert!(accepted(world.ask("a", note("k-1", ada(None))).await).replayed);
+    let page = world.model.history(&stream("a"), 1, 9, usize::MAX).await;
+    let event = page.unwrap().events.remove(0);
+    assert_eq!(event.data.get(), r#"{"text":"tea","late":true}"#);
+    assert_eq!((event.metadata, event.module_version), (metadata, None));
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::modules::{self, Content};
 use phalanx_actors::format::record::{CommandMetadata, Record};
 use phalanx_actors::layout::Layout;
+use phalanx_actors::metadata::InvalidMetadata;
 use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::replay::import::{ForeignEvent, StreamImport};
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -116,6 +117,8 @@ pub enum EventError {
         found: u16,
         current: u16,
     },
+    #[error(transparent)]
+    Metadata(#[from] InvalidMetadata),
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
@@ -230,7 +233,7 @@ pub async fn import(
     loop {
         let (location, next) = input.next::<CloudEvent<'_>>();
         let bad = |source| ImportError::Event { location, source };
-        let event = match next.map_err(|error| bad(error.into()))? {
+        let (event, json) = match next.map_err(|error| bad(error.into()))? {
             Next::Event(event) => event,
             Next::Incomplete => {
                 if importer.summary.events >= PROGRESS_FROM_EVENTS {
@@ -243,7 +246,7 @@ pub async fn import(
         };
         let next_position =
             |stream: &StreamName| directory.last_position(stream.shard_in(layout)) + 1;
-        let Some(record) = importer.record(&event, next_position).map_err(bad)? else {
+        let Some(record) = importer.record(&event, json, next_position).map_err(bad)? else {
             continue;
         };
         if record.bytes.len() > max_bytes {
@@ -262,10 +265,11 @@ pub async fn import(
 }
 
 impl Importer<'_> {
-    /// Converts an event to a record. Returns `None` if it duplicates an earlier event.
+    /// Converts an event to a record. `json` is its text. Returns `None` if it duplicates an earlier event.
     fn record(
         &mut self,
         event: &CloudEvent<'_>,
+        json: &[u8],
         next_position: impl FnOnce(&StreamName) -> u64,
     ) -> Result<Option<Record>, EventError> {
         let name = event.stream(self.types)?;
@@ -318,6 +322,7 @@ impl Importer<'_> {
         self.summary.unsorted += u64::from(self.order.is_displaced(stream.last_time_us, shard));
         let occurred_at = time("occurredat", event.occurredat.as_deref())?;
         let occurred_at = occurred_at.or(given.filter(|_| is_retimed));
+        let metadata = event.metadata(json)?;
         let foreign = ForeignEvent {
             stream: &name,
             event_type: &event.event_type,
@@ -329,6 +334,7 @@ impl Importer<'_> {
             metadata: CommandMetadata {
                 principal: event.authid.as_deref().unwrap_or_default(),
                 occurred_at_us: occurred_at.map(Timestamp::as_microsecond),
+                pairs: metadata.borrowed(),
             },
         };
         let correlation_id = text(event.correlationid);

@@ -34,7 +34,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use phalanx_actors::CommandModel;
+use phalanx_actors::format::effects::PendingEffect;
 use phalanx_actors::layout::Layout;
+use phalanx_actors::metadata;
 use phalanx_actors::modules::Revisions;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
@@ -214,6 +216,15 @@ impl Router {
     #[doc(hidden)]
     pub fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
         self.0.model.require_format(format, what)
+    }
+
+    /// See [`CommandModel::passes_metadata`].
+    pub(crate) fn passes_metadata(
+        &self,
+        shard: ShardId,
+        effect: &PendingEffect,
+    ) -> Result<bool, Failure> {
+        self.0.model.passes_metadata(shard, effect)
     }
 
     /// The cluster's time. Compare the times of events with this, not with the wall clock.
@@ -487,7 +498,14 @@ impl Router {
                 limit,
             } => {
                 let page = Box::pin(model.history(stream, from_sequence, limit, PAGE_BYTES));
-                Ok(Reply::History(truncate_page(page.await?)))
+                let mut page = truncate_page(page.await?);
+                // A member of the last release may be asking, and could not read the versions.
+                if model.require_format(metadata::FORMAT, "a history").is_err() {
+                    for event in &mut page.events {
+                        event.module_version = None;
+                    }
+                }
+                Ok(Reply::History(page))
             }
             OperationRef::ClientRead(audience, None) => {
                 let answer = model.read_for(stream.clone(), Some(audience)).await;

@@ -45,7 +45,7 @@ export function checkEffects(runner, ownType, effects, nextEvent) {
  * @param {NextEvent} nextEvent
  * @returns {Record<string, any>[]}
  */
-export function decideCommands(runner, commands, targets, states, { now, principal, occurredAt, sequences }, nextEvent) {
+export function decideCommands(runner, commands, targets, states, { now, principal, occurredAt, metadata, sequences }, nextEvent) {
   const decisions = [];
   for (let index = 0; index < commands.length; index++) {
     const { type, id, command } = /** @type {(typeof commands)[number]} */ (commands[index]);
@@ -55,7 +55,7 @@ export function decideCommands(runner, commands, targets, states, { now, princip
     if (sequence === undefined || !runner.hasCommand(type, command.name) || !nextEvent()) break;
     let decision;
     try {
-      const context = { id, sequence, now, principal, occurredAt };
+      const context = { id, sequence, now, principal, occurredAt, metadata };
       decision = runner.decide(type, states[at], command.name, JSON.parse(command.body), context, !runner.isCurrent);
     } catch {
       break;

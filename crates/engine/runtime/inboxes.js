@@ -2,11 +2,12 @@
 
 import { ContractError, fields, isPlain, kindOf, parseExactly, parseJson, pointerTo, text } from "./json.js";
 import { checkMade } from "./made.js";
+import { metadataRefusal, readMetadata } from "./metadata.js";
 import { SEND_KEYS, isId, readSend, readTransaction } from "./sends.js";
 import { VALUE_TAKEN } from "./unique.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
-/** @typedef {import("./sends.js").Send & {retryable: string[] | null}} InboxSend */
+/** @typedef {import("./sends.js").Send & {retryable: string[] | null, metadata?: import("./metadata.js").Metadata}} InboxSend */
 /** @typedef {{refusal: string} | {id: string | null, commands: InboxSend[]}} Mapped */
 /**
  * @template Bytes
@@ -130,7 +131,16 @@ function mapBody(runner, name, body, headers, defaultId) {
   if (isPlain(returned) && returned.refuse !== undefined) return { refusal: text(returned.refuse, "`refuse`") };
   // Treating `undefined` as no commands would silently lose events if the author of `map` forgot a `return`.
   if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of commands or {refuse}, but returned ${kindOf(returned)}`);
-  const commands = Array.from(returned, (it) => ({ ...readMapped(it), retryable: retryableCodes(runner, it) }));
+  /** @type {InboxSend[]} */
+  const commands = Array.from(returned, (it) => ({
+    ...readMapped(it),
+    retryable: retryableCodes(runner, it),
+    ...(it.metadata !== undefined && { metadata: readMetadata(it.metadata) }),
+  }));
+  for (const { metadata } of commands) {
+    const refusal = metadata && metadataRefusal(metadata);
+    if (refusal) return { refusal };
+  }
   if (runner.isCurrent) for (const sent of commands) checkMade(runner.module, sent);
   return { id, commands };
 }
@@ -140,9 +150,9 @@ function mapBody(runner, name, body, headers, defaultId) {
  * @returns {import("./sends.js").Send}
  */
 function readMapped(sent) {
-  if (!isPlain(sent) || sent.transaction === undefined) return readSend(sent, [...SEND_KEYS, "retryable"]);
+  if (!isPlain(sent) || sent.transaction === undefined) return readSend(sent, [...SEND_KEYS, "retryable", "metadata"]);
   // This target is a placeholder. The node replaces it with the aggregate that stores the idempotency key.
-  return { type: "_transaction", id: "inbox", command: readTransaction(fields(sent, "a transaction", ["transaction", "body", "retryable"])) };
+  return { type: "_transaction", id: "inbox", command: readTransaction(fields(sent, "a transaction", ["transaction", "body", "retryable", "metadata"])) };
 }
 
 /**

@@ -157,8 +157,8 @@ export function start(definition, cacheBytes, maxStateBytes, nextEvent, randomHe
         states = found.map((it) => it?.state);
       } else states = states.slice();
       // The transaction's `decide` gets `context.sequences`, and may change it.
-      const { now, principal, occurredAt } = context;
-      const untouched = { now, principal, occurredAt, sequences: context.sequences.slice() };
+      const { now, principal, occurredAt, metadata } = context;
+      const untouched = { now, principal, occurredAt, metadata, sequences: context.sequences.slice() };
       runner.step = OWN_STEP;
       const reply = transact(runner, transaction, states, body, context, trims);
       if (targets === undefined || reply.commands === undefined) return reply;

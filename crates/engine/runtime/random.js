@@ -1,6 +1,7 @@
 // Implements `context.uuid()` and `context.randomHex()`. Only `decide` may call them, since `decide` is never replayed.
 
 import { ContractError } from "./json.js";
+import { NO_METADATA, withMetadata } from "./metadata.js";
 
 const MAX_BYTES = 1024;
 
@@ -16,6 +17,8 @@ export class Random {
   #isDeciding = false;
   /** Non-enumerable, so that a context stays valid JSON. */
   #methods = { uuid: { value: () => this.#uuid() }, randomHex: { value: (/** @type {number} */ bytes) => this.#hex(bytes) } };
+  /** For the usual command, which then takes no further call. */
+  #withoutMetadata = { ...this.#methods, metadata: NO_METADATA };
 
   /** @param {(bytes: number) => string} generate Hex digits from the system's secure generator. */
   constructor(generate) {
@@ -23,18 +26,20 @@ export class Random {
   }
 
   /**
-   * Calls the `decide` of a command or a transaction, with `uuid` and `randomHex` in its context.
+   * Calls the `decide` of a command or a transaction, with `uuid`, `randomHex` and `metadata` in its context.
    * @param {import("./prepared.js").Decider} decider
    * @param {unknown} state
    * @param {unknown} body
-   * @param {object} context
+   * @param {{metadata?: import("./metadata.js").Metadata | undefined}} context
    * @returns {unknown}
    */
   decide({ decide, definition, takesContext }, state, body, context) {
     if (!takesContext) return decide.call(definition, state, body, context);
     this.#isDeciding = true;
     try {
-      return decide.call(definition, state, body, Object.freeze(Object.defineProperties(context, this.#methods)));
+      if (context.metadata === undefined) Object.defineProperties(context, this.#withoutMetadata);
+      else Object.defineProperties(withMetadata(context), this.#methods);
+      return decide.call(definition, state, body, Object.freeze(context));
     } finally {
       this.#isDeciding = false;
     }

@@ -12,7 +12,7 @@ import { describedIfPossible, isStandard } from "./schema.js";
 const ANY_FIELDS = { additionalProperties: true };
 const NO_FIELDS = { properties: {} };
 /** @type {Parameter} */
-const CONTEXT = ["the context", { properties: { id: {}, sequence: {}, now: {}, principal: {}, occurredAt: {}, uuid: {}, randomHex: {} } }];
+const CONTEXT = ["the context", { properties: { id: {}, sequence: {}, now: {}, principal: {}, occurredAt: {}, metadata: {}, uuid: {}, randomHex: {} } }];
 /** A schema with one of these keywords may have fields beyond its `properties`. */
 const OPEN_KEYWORDS = ["additionalProperties", "patternProperties", "unevaluatedProperties", "dependentSchemas", "$ref", "allOf", "anyOf", "oneOf", "if"];
 

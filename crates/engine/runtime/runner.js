@@ -8,6 +8,7 @@ import { declaredPart } from "./declared.js";
 import { doubtfulTimeMessage, hasDoubtfulTime, readEffects } from "./effects.js";
 import { ContractError, fields, isPlain, kindOf, own, seal, sealObject, text } from "./json.js";
 import { checkEffect } from "./made.js";
+import { withMetadata } from "./metadata.js";
 import { embeddedMismatch } from "./older.js";
 import { PreparedType, prepareDecider } from "./prepared.js";
 import { Random } from "./random.js";
@@ -26,8 +27,9 @@ import { MAX_STATE_BYTES, checkGrowth } from "./weight.js";
  * version of the replacement event that this function was written to return.
  * @typedef {Event & {meta?: Record<string, any>, pins?: Record<string, Record<string, number>>}} StoredEvent
  */
-/** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
-/** @typedef {{id: string, time: number}} Meta */
+/** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null, metadata?: Metadata | undefined}} Context */
+/** @typedef {{id: string, time: number, metadata?: Metadata | undefined}} Meta */
+/** @typedef {import("./metadata.js").Metadata} Metadata */
 /** @typedef {import("./rows.js").Change} Change */
 /** @typedef {import("./prepared.js").Decider} Decider */
 /** @typedef {import("./prepared.js").EventType} EventType */
@@ -148,7 +150,8 @@ export class Runner {
       checkGrowth(state, earlier, this.maxStateBytes);
       if (event.effects === undefined) continue;
       this.#hook = "effects";
-      const returned = event.effects.call(event.definition, state, data, Object.freeze({ ...context, sequence: context.sequence + index + 1 }));
+      const ofEvent = withMetadata({ ...context, sequence: context.sequence + index + 1 }, context.metadata);
+      const returned = event.effects.call(event.definition, state, data, Object.freeze(ofEvent));
       if (returned === undefined && !this.isCurrent) continue;
       for (const effect of this.#effects(type.name, returned, index, context.now)) effects.push(effect);
     }
@@ -289,6 +292,7 @@ export class Runner {
     const current = definition.version ?? 1;
     this.enter(type, stored.type, "data");
     let data = seal(stored.data, "the event");
+    if (stored.meta !== undefined) withMetadata(stored.meta);
     for (let version = stored.version ?? current; version < current; version++) {
       this.enter(type, stored.type, `upcast[${version}]`);
       const next = withClock(null, () => definition.upcast[version](data, stored.meta));
@@ -332,7 +336,7 @@ export class Runner {
    */
   erase(type, state, context) {
     this.enter(type, "", "erase");
-    const outcome = withClock(context.now, () => this.module.aggregates[type].erase(state, Object.freeze(context)));
+    const outcome = withClock(context.now, () => this.module.aggregates[type].erase(state, Object.freeze(withMetadata(context))));
     if (isPlain(outcome) && outcome.rejection !== undefined) return { refusal: text(outcome.detail ?? outcome.rejection, "`rejection`") };
     // Treating `undefined` as no effects would erase the aggregate if the author of `erase` forgot a `return`.
     if (outcome === undefined) throw new ContractError("the function must return an array of effects or {rejection}, but returned undefined");
@@ -378,6 +382,7 @@ export class Runner {
     const needs = [];
     for (let index = 0; index < events.length && (index === 0 || nextEvent()); index++) {
       const { type, parts, meta } = /** @type {(typeof events)[number]} */ (events[index]);
+      withMetadata(meta);
       tables.begin(meta.id);
       try {
         for (let at = 0; at === 0 || at < parts.length; at++) {
@@ -410,7 +415,7 @@ export class Runner {
   row(name, state, meta) {
     const view = this.module.views[name];
     this.enter(`the view ${name}`, "", "row");
-    const row = withClock(meta.time, () => view.row(state, meta));
+    const row = withClock(meta.time, () => view.row(state, withMetadata(meta)));
     if (row === null) return null;
     // Treating `undefined` as null would silently empty the view if the author of `row` forgot a `return`.
     if (row === undefined) throw new ContractError("the function must return a row or null, but returned undefined");
@@ -426,7 +431,7 @@ export class Runner {
    * @returns {Event | null}
    */
   publish(name, type, event, meta, state) {
-    return withClock(meta.time, () => this.#publish(name, type, event, meta, state));
+    return withClock(meta.time, () => this.#publish(name, type, event, withMetadata(meta), state));
   }
 
   /** @type {Runner["publish"]} */

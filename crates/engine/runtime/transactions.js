@@ -10,7 +10,7 @@ import { isId, readSend, readTarget } from "./sends.js";
 /** @typedef {import("./runner.js").Runner} Runner */
 /** @typedef {import("./schema.js").Mismatch} Mismatch */
 /** @typedef {import("./sends.js").Target} Target */
-/** @typedef {{now: number, principal: string | null, occurredAt: number | null, sequences: number[]}} Context */
+/** @typedef {{now: number, principal: string | null, occurredAt: number | null, metadata?: import("./metadata.js").Metadata | undefined, sequences: number[]}} Context */
 
 const PARTICIPANT_KEYS = ["type", "id"];
 

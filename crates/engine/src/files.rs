@@ -21,6 +21,7 @@ pub(crate) const RUNTIME: &[(&str, &str)] = runtime_files!(
     "schema.js",
     "mistakes.js",
     "manifest.js",
+    "metadata.js",
     "bare-fields.js",
     "columns.js",
     "short-forms.js",

@@ -10,6 +10,7 @@ pub(super) mod framing;
 pub(super) mod h2_streams;
 pub(super) mod headers;
 pub(super) mod limits;
+pub(super) mod metadata;
 pub(super) mod query;
 pub(super) mod reasons;
 pub(super) mod time;

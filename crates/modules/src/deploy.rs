@@ -392,6 +392,15 @@ impl Modules {
             .narrowed
             .extend(compatibility::narrowed(before, &next));
 
+        // The checks take seconds, in which the earlier version still decides.
+        for entry in index
+            .modules
+            .values_mut()
+            .filter(|it| it.revision == revision)
+        {
+            entry.activations.date(self.model.now());
+        }
+
         let mut texts = next.texts_not_in(before);
         texts.remove(&next.sha256);
         index.archive(&mut texts).map_err(LoadError::from)?;

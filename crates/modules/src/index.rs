@@ -10,6 +10,8 @@ use phalanx_actors::modules::ViewVersion;
 use phalanx_actors::modules::manifest::{ColumnManifest, Manifest, ViewManifest};
 use serde::{Deserialize, Serialize};
 
+use super::activations::{Activations, Row};
+
 /// How many predecessors of a module's active version are remembered.
 const MAX_LINEAGE: usize = 100;
 /// The maximum number of versions that the index lists per module. Older ones are moved to archive pages. Every
@@ -117,6 +119,9 @@ pub struct Entry {
     /// adds state fields has overwritten `refolded`. While this is `None`, `refolded` itself holds that revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) declared_refold: Option<u64>,
+    /// Release 0.6.0 drops this field when it handles a deployment.
+    #[serde(default, skip_serializing_if = "Activations::is_empty")]
+    pub(super) activations: Activations,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -167,8 +172,24 @@ impl Entry {
             .or(self.restored.as_ref())
     }
 
+    /// The activations that are in no page. An index of an earlier release tells only the last of each listed version.
+    pub(super) fn recent_activations(&self) -> Vec<Row> {
+        if !self.activations.is_empty() {
+            return self.activations.recent.clone();
+        }
+        let listed = self.recent.numbered();
+        let listed = listed.filter_map(|(number, it)| Some((it.activated?, number)));
+        let active = self.lineage.last().map(|number| (self.revision, *number));
+        let known: BTreeMap<u64, u64> = listed.chain(active).collect();
+        let rows = known.into_iter();
+        rows.map(|(revision, number)| (revision, number, None))
+            .collect()
+    }
+
     /// Makes `version` the active one as of `revision`. `number` is an existing version number, or the next unused one.
     fn activate(&mut self, revision: u64, number: u64, mut version: Version) {
+        self.activations.recent = self.recent_activations();
+        self.activations.recent.push((revision, number, None));
         (version.activated, self.restored, self.revision) = (Some(revision), None, revision);
         match number.checked_sub(self.recent.first()) {
             None => self.restored = Some(version),
@@ -200,10 +221,11 @@ pub(super) struct Activated<'a> {
 }
 
 impl Index {
-    /// The hashes of the active sources and manifests.
+    /// The hashes of the active sources and manifests, and of the pages of activations.
     pub(super) fn active_texts(&self) -> impl Iterator<Item = &String> {
         let active = self.modules.values().filter_map(Entry::active);
-        active.flat_map(|version| [&version.sha256, &version.manifest])
+        let code = active.flat_map(|version| [&version.sha256, &version.manifest]);
+        code.chain(self.modules.values().flat_map(|it| &it.activations.pages))
     }
 
     /// The hashes of the indexes, sources and manifests of the earlier revisions in `formers`. A node can run even if
@@ -393,6 +415,27 @@ mod tests {
             assert_eq!(index.modules["m"].lineage, lineage, "{source}");
             assert_eq!(index.view_version("v").version, built, "{source}");
         }
+    }
+
+    #[test]
+    fn activations_go_on_from_what_an_earlier_release_has_listed() {
+        let mut index = Index::default();
+        for source in ["a", "b", "c", "b"] {
+            index = activating(&index, source, None);
+        }
+        let rows = |index: &Index| {
+            let rows = index.modules["m"].recent_activations().into_iter();
+            Vec::from_iter(rows.map(|(revision, version, _)| (revision, version)))
+        };
+        assert_eq!(rows(&index), [(1, 1), (2, 2), (3, 3), (4, 2)]);
+        index.modules.get_mut("m").unwrap().activations = Activations::default();
+        assert_eq!(rows(&index), [(1, 1), (3, 3), (4, 2)]);
+        let index = activating(&index, "a", None);
+        assert_eq!(rows(&index), [(1, 1), (3, 3), (4, 2), (5, 1)]);
+        assert_eq!(
+            serde_json::to_string(&index.modules["m"].activations).unwrap(),
+            r#"{"recent":[[1,1,null],[3,3,null],[4,2,null],[5,1,null]]}"#
+        );
     }
 
     #[test]

@@ -15,6 +15,7 @@
     reason = "items are public only for use by other Phalanx crates"
 )]
 
+mod activations;
 mod background;
 mod comparison;
 mod compatibility;

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use metrics::{Counter, counter, describe_counter};
 use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, ViewManifest};
 use phalanx_actors::modules::{
-    Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError,
+    Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError, Writers,
 };
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_base::settings::ModuleSettings;
@@ -71,6 +71,20 @@ impl Installed {
 
     pub fn module(&self, name: &str) -> Option<&Module> {
         self.active.get(name).map(|it| &**it)
+    }
+
+    /// The versions that a module has activated, oldest first, each with its time if that was recorded.
+    pub fn activations(&self, module: &str) -> Vec<(u64, Option<Timestamp>)> {
+        let Some(entry) = self.index.modules.get(module) else {
+            return Vec::new();
+        };
+        // The pages were read when the module was loaded.
+        let text = |hash: &str| Ok(self.texts.get(hash).cloned().unwrap_or_default());
+        let archived = entry.activations.archived(text).unwrap_or_default();
+        let rows = archived.into_iter().chain(entry.recent_activations());
+        let time = |ms: i64| Timestamp::from_millisecond(ms).ok();
+        rows.map(|(_, version, ms)| (version, ms.and_then(time)))
+            .collect()
     }
 
     /// The source of a module's active version.
@@ -314,6 +328,17 @@ impl Loader {
                 entry.refolded = owners
                     .filter_map(|(owner, _)| before.entry(owner).refolded)
                     .max();
+                let activations = &mut entry.activations;
+                for kind in &module.manifest.aggregates {
+                    if before
+                        .aggregate(&kind.name)
+                        .is_some_and(|(owner, _)| owner != module.name)
+                    {
+                        activations.adopted.insert(kind.name.clone(), revision);
+                    }
+                }
+                activations.date(Timestamp::now());
+                activations.archive(|page| add_text(&mut texts, page.into()))?;
             }
         }
         Ok((index, texts))
@@ -366,6 +391,7 @@ impl Loader {
                 .active()
                 .ok_or_else(|| LoadError::Missing(sha256.to_owned()))?;
             let (source, manifest) = (text(&version.sha256)?, text(&version.manifest)?);
+            let archived = entry.activations.archived(&mut text)?;
             let is_same = |it: &&Arc<Module>| it.revision() == entry.revision;
             if let Some(same) = before.active.get(name).filter(is_same) {
                 active.insert(name.clone(), Arc::clone(same));
@@ -383,6 +409,13 @@ impl Loader {
             let mut activation =
                 Activation::new(name.clone(), entry.revision, manifest, Arc::new(script));
             activation.lineage.clone_from(&entry.lineage);
+            let rows = archived.into_iter().chain(entry.recent_activations());
+            activation.writers = Writers {
+                versions: rows
+                    .map(|(revision, version, _)| (revision, version))
+                    .collect(),
+                adopted: entry.activations.adopted.clone(),
+            };
             activation.refolded = entry.refolded.unwrap_or(0);
             activation.is_development = self.is_development;
             activation.is_former = self.is_former;

@@ -3,8 +3,10 @@
 //! States are not interpreted: each top-level field gets a line, and nested values are shown as
 //! JSON. Nothing here fails; `None` means that the response has an unexpected shape.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use phalanx_actors::metadata::ATTRIBUTE_PREFIX;
 use phalanx_actors::replay::history::MAX_EVENTS_BETWEEN;
 use serde_json::Value;
 
@@ -36,11 +38,19 @@ pub(crate) fn history(page: &Value, next: Option<u64>) -> Option<String> {
     let optional = [("occurredat", "HAPPENED"), ("authid", "BY")]
         .into_iter()
         .filter(|(name, _)| events.iter().any(|event| !event[*name].is_null()));
-    let columns: Vec<(&str, &str)> = [("sequence", "SEQUENCE"), ("time", "TIME")]
+    // Each key of any event's metadata gets a column.
+    let mut keys: BTreeMap<&str, String> = BTreeMap::new();
+    for name in (events.iter().filter_map(Value::as_object)).flat_map(|event| event.keys()) {
+        if let Some(key) = name.strip_prefix(ATTRIBUTE_PREFIX) {
+            keys.insert(name, output::printable(key).to_uppercase());
+        }
+    }
+    let mut columns: Vec<(&str, &str)> = [("sequence", "SEQUENCE"), ("time", "TIME")]
         .into_iter()
         .chain(optional)
-        .chain([("type", "EVENT"), ("data", "DATA")])
         .collect();
+    columns.extend(keys.iter().map(|(name, title)| (*name, title.as_str())));
+    columns.extend([("type", "EVENT"), ("data", "DATA")]);
     let rows: Vec<Vec<String>> = events
         .iter()
         .map(|event| {

@@ -13,6 +13,9 @@ use super::{plan, printable_lines};
 use crate::cli::output::printable;
 use crate::cli::table::table;
 
+/// How many of a module's newest activations are printed.
+const SHOWN_ACTIVATIONS: usize = 10;
+
 /// The answer to a deployment or an activation.
 #[derive(Debug, Deserialize)]
 pub(super) struct Deployment {
@@ -125,10 +128,19 @@ pub(super) struct Module {
     views: Vec<String>,
     publications: Vec<String>,
     versions: Vec<u32>,
+    #[serde(default)]
+    activations: Vec<Activation>,
     check: Option<Check>,
     #[serde(default)]
     unique: Vec<UniqueStatus>,
     unique_error: Option<String>,
+}
+
+/// A deployment or a rollback.
+#[derive(Debug, Deserialize)]
+struct Activation {
+    version: u32,
+    time: Option<Timestamp>,
 }
 
 /// The background check of a deployment.
@@ -211,6 +223,11 @@ impl Module {
             ("views", joined(&self.views)),
             ("publications", joined(&self.publications)),
         ];
+        let newest = self.activations.iter().rev().take(SHOWN_ACTIVATIONS);
+        fields.extend(newest.map(|it| match it.time {
+            Some(time) => ("activated", format!("{} at {time:.0}", it.version)),
+            None => ("activated", it.version.to_string()),
+        }));
         fields.extend(self.check.iter().flat_map(Check::fields));
         fields.extend(self.unique.iter().flat_map(unique_fields));
         fields.extend(

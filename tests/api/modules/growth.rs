@@ -4,10 +4,10 @@ use std::path::Path;
 
 use harness::http::Request;
 use harness::{measured, number_from_env, wait};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::deployments::finished_check;
-use super::{Modules as _, SOON, activate, command, put, tally, two_shards};
+use super::{Modules as _, SOON, activate, command, each, put, tally, two_shards};
 use crate::cases::Fixture;
 
 /// Deployments needed to warm up caches and allocators.
@@ -75,6 +75,12 @@ fn deployments_leave_memory_level_and_the_first_version_usable() {
     wait::until("fewer than 20 actors are resident", SOON, || {
         (site.node.metric("phalanx_actors_resident")? < 20.0).then_some(())
     });
+
+    // Most of the activations are in pages by now.
+    let shown = site.get("/v1/modules/tally");
+    let all = Value::from_iter(1..=count);
+    assert_eq!(each(&shown["activations"], "version"), all);
+    assert_eq!(site.history("tally/once-2")[0]["moduleversion"], "2");
 
     let source = site.answer(&Request::get("/v1/modules/tally/versions/1"));
     assert_eq!(source.text(), version(1));

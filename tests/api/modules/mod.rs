@@ -30,6 +30,7 @@ mod live;
 mod logs;
 mod many_rows;
 mod measurements;
+mod metadata;
 mod outages;
 mod outdated;
 mod parity;

@@ -12,13 +12,14 @@ use serde_json::{Value, json};
 use super::{Modules as _, command, example, post, text, two_shards};
 use crate::cases::Fixture;
 
-/// Fields that differ between any two nodes.
-const VOLATILE: [&str; 7] = [
+/// Fields that differ between any two nodes, or that only a module has.
+const VOLATILE: [&str; 8] = [
     "position",
     "time",
     "trace_id",
     "causationid",
     "correlationid",
+    "moduleversion",
     "lag",
     "next_cursor",
 ];

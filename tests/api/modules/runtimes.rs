@@ -37,7 +37,7 @@ pub(crate) fn import(
     import_text(setup, modules, &lines.collect::<String>())
 }
 
-fn import_text(setup: NodeSetup, modules: &[(&str, &str)], events: &str) -> NodeSetup {
+pub(super) fn import_text(setup: NodeSetup, modules: &[(&str, &str)], events: &str) -> NodeSetup {
     let directory = harness::temp_dir();
     let write = |name: &str, text: &str| {
         let file = directory.path().join(name);

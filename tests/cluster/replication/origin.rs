@@ -1,4 +1,4 @@
-//! A command's sender and time of occurrence survive forwarding to the leader, and show on every
+//! A command's sender, time of occurrence and metadata survive forwarding to the leader, and show on every
 //! node.
 
 use harness::client;
@@ -57,4 +57,39 @@ fn a_command_takes_them_to_whichever_node_leads() {
     // Each node got commands for every account, so some must have been forwarded.
     let forwards = |node| cluster.node(node).metric("phalanx_forwards_total");
     assert!((1..=3).filter_map(forwards).sum::<f64>() > 0.0);
+}
+
+#[test]
+fn metadata_waits_for_the_last_member_and_then_reaches_every_leader() {
+    if harness::build::lacks_failpoints("metadata behind the format gate") {
+        return;
+    }
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    let upgraded = cluster.setups[2].clone();
+    cluster.setups[2] =
+        (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(11-11)");
+    cluster.start_all();
+    cluster.wait_settled();
+    let accounts = cluster.open_accounts(2);
+    let deposit = |id: &str| client::deposit(id, 5).header("Phalanx-Metadata", "reason=refund");
+    let refused = cluster.send_once(1, &deposit(&accounts[0].0));
+    assert_eq!(refused.status, 503, "{}", refused.text());
+    let words = "a command with metadata needs data format 7";
+    assert!(refused.text().contains(words), "{}", refused.text());
+
+    cluster.stop(3);
+    cluster.setups[2] = upgraded;
+    cluster.start(3);
+    cluster.wait_settled();
+    let read = Request::get(&format!("/v1/aggregates/account/{}", accounts[0].0));
+    cluster.wait_newest_format(&read.header("Phalanx-Justification", "operator"));
+    for (id, _) in &accounts {
+        for node in 1..=3 {
+            let answer = cluster.store_at(node, &deposit(id).key(&format!("at-{node}")));
+            let event = last_event(&cluster, node % 3 + 1, id);
+            assert_eq!(event["position"], answer.json()["position"]);
+            assert_eq!(event["metareason"], "refund", "{event}");
+        }
+    }
 }

@@ -273,6 +273,7 @@ impl<'a> Operation<'a> {
             // Run scheduled commands at once, so that their changes are observed.
             "delay" => "1ms",
             "at" | "Phalanx-Occurred-At" => "2000-01-01T00:00:00Z",
+            "Phalanx-Metadata" => "reason=probe",
             "Phalanx-Justification" => "operator",
             "If-Match" => "\"1\"",
             "If-None-Match" => "*",

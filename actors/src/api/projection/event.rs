@@ -13,6 +13,7 @@ use super::scope::DeleteOwned;
 use super::state_rows::StateEvent;
 use super::workspace::{Slice, Workspace};
 use super::{EventMeta, Handled, HandlerError, ProjectionDefinition};
+use crate::api::metadata::Metadata;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::format::record::Record;
 use crate::replay::rules::RuleError;
@@ -95,14 +96,21 @@ pub(crate) trait Batcher {
 pub(crate) struct Origin {
     principal: Option<Arc<str>>,
     occurred_at: Option<Timestamp>,
+    /// In its stored form.
+    metadata: Option<Arc<str>>,
 }
 
 impl Origin {
     /// An empty `principal` means unknown.
-    pub(crate) fn new(principal: &str, occurred_at: Option<Timestamp>) -> Self {
+    pub(crate) fn new(
+        principal: &str,
+        occurred_at: Option<Timestamp>,
+        metadata: Metadata<'_>,
+    ) -> Self {
         Self {
             principal: (!principal.is_empty()).then(|| principal.into()),
             occurred_at,
+            metadata: (!metadata.is_empty()).then(|| metadata.stored().into()),
         }
     }
 }
@@ -184,6 +192,7 @@ impl DecodedEvent {
             time: Timestamp::from_microsecond(self.time_us).unwrap_or_default(),
             principal: self.origin.principal.as_deref(),
             occurred_at: self.origin.occurred_at,
+            metadata: Metadata::from_stored(self.origin.metadata.as_deref().unwrap_or_default()),
         }
     }
 

@@ -117,7 +117,7 @@ impl Handler for StateHandler {
         // Ignore an unreadable record here: folding it reports the error later.
         let view = RecordView::open(&record.bytes).ok();
         let metadata = view.as_ref().and_then(|view| view.metadata().ok());
-        let origin = metadata.map(|it| Origin::new(it.principal, it.occurred_at()));
+        let origin = metadata.map(|it| Origin::new(it.principal, it.occurred_at(), it.pairs));
         let body: Box<dyn Body> = Box::new(StateEvent {
             handler: self.clone(),
             records: vec![record.clone()],

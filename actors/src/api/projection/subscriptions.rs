@@ -233,7 +233,7 @@ impl<A: Aggregate> Typed<A> {
     ) -> Result<(), RuleError> {
         let view = RecordView::open(&record.bytes)?;
         let metadata = view.metadata()?;
-        let origin = Origin::new(metadata.principal, metadata.occurred_at());
+        let origin = Origin::new(metadata.principal, metadata.occurred_at(), metadata.pairs);
         let schema = schema_of::<A>();
         let wanted = |event: &A::Event| match &self.only {
             None => true,

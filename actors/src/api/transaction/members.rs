@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use crate::api::metadata::Metadata;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::format::variant;
@@ -23,6 +24,8 @@ pub(crate) trait Members {
     fn principal(&self) -> Option<&str>;
 
     fn occurred_at(&self) -> Option<Timestamp>;
+
+    fn metadata(&self) -> Metadata<'_>;
 
     /// The participant's state after the transaction's earlier commands. Its concrete type is the aggregate's `State`.
     fn state(&self, participant: usize) -> &dyn Any;

@@ -31,6 +31,7 @@ fn trailer() -> RecordTrailer<'static> {
         circumstances: CommandMetadata {
             principal: SECRET,
             occurred_at_us: Some(3),
+            pairs: crate::Metadata::from_stored("by=Ada Lovelace\n"),
         },
         request_id: Some(77),
         state: Some(StateHash {

@@ -30,6 +30,7 @@ fn hex(bytes: &[u8]) -> String {
 const ADA: CommandMetadata<'static> = CommandMetadata {
     principal: "ada",
     occurred_at_us: Some(1_600_000_000_000_007),
+    pairs: Metadata::NONE,
 };
 const STATE: StateHash = StateHash {
     state_version: 2,
@@ -71,6 +72,44 @@ const WITH: &str = "\
      0a803c3048140c00074465706f736974016b070707070707070707070707070707071900\
      04000000036f6e65040000000374776f0e0000000361646101fd0e00480f625e0b000200\
      0807060504030201";
+
+#[test]
+fn a_senders_metadata_follows_the_canonical_fingerprint_and_needs_format_7() {
+    use crate::format::version;
+
+    let circumstances = CommandMetadata {
+        pairs: Metadata::from_stored("a=b\n"),
+        ..CommandMetadata::default()
+    };
+    let trailer = RecordTrailer {
+        circumstances,
+        request_id: None,
+        state: Some(STATE),
+    };
+    let events = EncodedEvents::unchecked(3, &["one", "two"]).unwrap();
+    for (canonical, section) in [
+        (None, "0800000000000004613d620a"),
+        (
+            Some([9; 16]),
+            "180000000000010909090909090909090909090909090904613d620a",
+        ),
+    ] {
+        let draft = Draft::build(&head(trailer.flags()), &events, trailer, canonical, None);
+        let record = Record::from_stored(draft.unwrap().finish(99)).unwrap();
+        let end = format!("0374776f{section}02000807060504030201");
+        assert!(hex(&record.bytes).ends_with(&end), "{}", hex(&record.bytes));
+        let view = RecordView::open(&record.bytes).unwrap();
+        assert_eq!(view.metadata().unwrap(), circumstances);
+        assert_eq!(view.fingerprint().unwrap().canonical, canonical);
+        assert_eq!(version::required(&record), crate::metadata::FORMAT);
+    }
+    let trailer = RecordTrailer {
+        circumstances: ADA,
+        ..trailer
+    };
+    let record = Record::from_stored(sealed(&head(trailer.flags()), trailer)).unwrap();
+    assert_eq!(version::required(&record), version::BASE);
+}
 
 #[test]
 fn a_request_id_is_between_metadata_and_state_hash() {

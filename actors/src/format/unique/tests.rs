@@ -72,6 +72,7 @@ fn draft(parts: u8, outcomes: Vec<Position>) -> Draft {
         circumstances: CommandMetadata {
             principal: if has(0) { "ada" } else { "" },
             occurred_at_us: None,
+            pairs: crate::Metadata::from_stored(if has(1) { "a=b\n" } else { "" }),
         },
         request_id: has(1).then_some(11),
         state: has(2).then_some(StateHash {

@@ -166,7 +166,7 @@ impl ViewEvent {
             parts: parts
                 .map(|(name, data)| EventRef::current(name, data))
                 .collect(),
-            meta: ScriptMeta::from(&event.meta()),
+            meta: ScriptMeta::for_reader(&self.view.code, &event.meta()),
         }
     }
 

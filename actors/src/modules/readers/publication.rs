@@ -102,7 +102,7 @@ impl PublicationCode {
             publication,
             r#type: meta.aggregate_type,
             event,
-            meta: &ScriptMeta::from(meta),
+            meta: &ScriptMeta::for_reader(&self.code, meta),
             state,
             token: None,
         };
@@ -122,7 +122,8 @@ impl PublicationCode {
         if self.code.manifest.runtime < 2 || check_exact(event.data).is_err() {
             return None;
         }
-        let (state, script_meta) = (state.as_any().downcast_ref()?, ScriptMeta::from(meta));
+        let state = state.as_any().downcast_ref()?;
+        let script_meta = ScriptMeta::for_reader(&self.code, meta);
         let output = kept::ask(&*self.code.script, state, |token| Request::Publish {
             publication: &self.manifest().reader.name,
             r#type: meta.aggregate_type,
@@ -222,6 +223,7 @@ impl JsonMapping for Mapping {
                     time: event.time,
                     principal: Some(event.principal.as_str()).filter(|name| !name.is_empty()),
                     occurred_at: event.occurred_at,
+                    metadata: event.metadata.borrowed(),
                 };
                 let given = EventRef::current(&event.event_type, &event.data);
                 let map = |state: Option<&RawValue>| self.code.map(Some(given), state, &meta, part);

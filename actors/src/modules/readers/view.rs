@@ -254,7 +254,11 @@ impl ViewHandler {
         while let Some(first) = events.next() {
             let (sequence, origin) = (
                 first.sequence_number,
-                Origin::new(&first.principal, first.occurred_at),
+                Origin::new(
+                    &first.principal,
+                    first.occurred_at,
+                    first.metadata.borrowed(),
+                ),
             );
             let rest = std::iter::from_fn(|| events.next_if(|it| it.sequence_number == sequence));
             let part = |event: RecordedEvent| (intern(&event.event_type), event.data);
@@ -373,7 +377,8 @@ struct MadeRow<'a> {
 
 impl RowOfState for ScriptedRow {
     fn row(&self, state: &DynState, meta: &EventMeta<'_>) -> Result<Option<Row>, HandlerError> {
-        let (script, meta) = (&*self.view.code.script, ScriptMeta::from(meta));
+        let code = &self.view.code;
+        let (script, meta) = (&*code.script, ScriptMeta::for_reader(code, meta));
         let request = |state, token| Request::Row {
             view: self.view.name(),
             state,

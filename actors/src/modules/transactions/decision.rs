@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use tokio::sync::SemaphorePermit;
 
 use super::{Participant, TransactionCode};
+use crate::api::metadata::Metadata;
 use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::Members;
 use crate::api::transaction::{Abort, Tx};
@@ -40,6 +41,8 @@ pub(in crate::modules) struct TransactionContext<'a> {
     now: i64,
     principal: Option<&'a str>,
     occurred_at: Option<i64>,
+    #[serde(skip_serializing_if = "Metadata::is_empty")]
+    metadata: Metadata<'a>,
     sequences: Vec<u64>,
 }
 
@@ -144,6 +147,7 @@ impl ModuleTransaction {
             now: members.now().as_millisecond(),
             principal: members.principal(),
             occurred_at: members.occurred_at().map(Timestamp::as_millisecond),
+            metadata: members.metadata(),
             sequences: sequences.collect(),
         }
     }

@@ -16,15 +16,17 @@ use super::live::{Loan, Plan};
 use super::message::Key;
 use super::request::{Request, circumstances};
 use super::room::{Space, check_room};
+use crate::api::metadata::Metadata;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, Failure};
 use crate::api::transaction::members::{Aborted, AnyCommand, Members, internal};
 use crate::api::unique::value_taken;
 use crate::format::effects::StoredEffect;
-use crate::format::effects::transactions::receipt_fingerprint;
+use crate::format::effects::transactions::{name_in, receipt_fingerprint};
 use crate::format::group::{Header, Item};
 use crate::format::idempotency::Fingerprint;
 use crate::format::lasting::Receipt;
+use crate::format::record::CommandMetadata;
 use crate::runtime::sequencer::NewRecord;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{TransactionAnswer, TransactionReply, summary, without_events};
@@ -152,6 +154,21 @@ impl<'a> Decision<'a> {
             command_targets: Vec::new(),
             members: Vec::new(),
             records: Vec::new(),
+        }
+    }
+
+    /// What a participant's command stores of the request. An effect takes metadata only to its own module's aggregates.
+    fn circumstances_for(&self, participant: usize) -> CommandMetadata<'a> {
+        let all = self.request.circumstances;
+        if all.pairs.is_empty() || !self.member_key.is_of_effect() {
+            return all;
+        }
+        let kind = self.loans[participant].stream().aggregate_type();
+        let name = name_in(self.request.name).unwrap_or_default();
+        let types = self.term.services().types();
+        match types.is_some_and(|it| it.is_with_transaction(kind, name)) {
+            true => all,
+            false => all.without_pairs(),
         }
     }
 
@@ -348,6 +365,10 @@ impl Members for Decision<'_> {
         self.request.circumstances.occurred_at()
     }
 
+    fn metadata(&self) -> Metadata<'_> {
+        self.request.circumstances.pairs
+    }
+
     fn state(&self, participant: usize) -> &dyn Any {
         self.loans[participant].state()
     }
@@ -383,7 +404,7 @@ impl Members for Decision<'_> {
             // run is rolled back at the end.
             dry_run: false,
             traceparent: self.request.traceparent,
-            circumstances: self.request.circumstances,
+            circumstances: self.circumstances_for(participant),
             group_time_us: self.request.group_time_us,
         };
         let loan = &mut self.loans[participant];

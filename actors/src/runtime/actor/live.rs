@@ -320,6 +320,7 @@ impl Live {
             now: Timestamp::from_microsecond(now_us).unwrap_or_default(),
             principal: Some(circumstances.principal).filter(|name| !name.is_empty()),
             occurred_at: circumstances.occurred_at(),
+            metadata: circumstances.pairs,
         }
     }
 

@@ -133,6 +133,15 @@ impl Request<'_> {
         })
     }
 
+    /// Builds a receipt or a header. Only events show metadata, so it is left out.
+    fn bookkeeping_record(&self, content: &Content<'_>) -> Result<NewRecord, CodecError> {
+        let request = Request {
+            circumstances: self.circumstances.without_pairs(),
+            ..*self
+        };
+        request.record(content)
+    }
+
     /// Names the stream of a receipt. Each receipt has its own stream, because the name is a hash of the target and the
     /// idempotency key. The journal still indexes the key under the target.
     fn receipt_stream(&self, target: &StreamName) -> Result<StreamName, CodecError> {
@@ -147,7 +156,7 @@ impl Request<'_> {
             receipt: Some(receipt),
             ..Section::default()
         };
-        self.record(&Content {
+        self.bookkeeping_record(&Content {
             stream: &stream,
             first_sequence: 1,
             event_count: 1,
@@ -221,7 +230,7 @@ impl Request<'_> {
         header: &Header,
         time_us: i64,
     ) -> Result<NewRecord, CodecError> {
-        self.record(&Content {
+        self.bookkeeping_record(&Content {
             stream,
             first_sequence: 1,
             event_count: 1,
@@ -259,5 +268,6 @@ pub(super) fn circumstances(origin: &Origin) -> CommandMetadata<'_> {
     CommandMetadata {
         principal: origin.principal.as_deref().unwrap_or_default(),
         occurred_at_us: origin.occurred_at.map(Timestamp::as_microsecond),
+        pairs: origin.metadata.borrowed(),
     }
 }

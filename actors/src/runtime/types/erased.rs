@@ -434,6 +434,7 @@ fn recorded_events(
     let view = RecordView::open(&record.bytes)?;
     let events = rules.decode_all(&view)?;
     let circumstances = view.metadata()?;
+    let module_version = rules.module_version(&view);
     let cause = view.effects()?.cause;
     let causation_id = cause.as_ref().map_or(view.head.key, |c| &c.event_id);
     let numbered = (record.first_sequence..).zip(record.first_position..);
@@ -459,6 +460,8 @@ fn recorded_events(
                 traceparent: view.head.traceparent.to_owned(),
                 principal: circumstances.principal.to_owned(),
                 occurred_at: circumstances.occurred_at(),
+                metadata: circumstances.pairs.into(),
+                module_version,
             })
         })
         .collect()

@@ -43,7 +43,7 @@ impl World {
             && let Some(timer) = &mut next.timer
         {
             timer.due_us = due_us;
-            self.schedule(&fired.source, vec![Action::Deliver(next)], None);
+            self.schedule(&fired.source, vec![Action::Deliver(next)], Some(fired));
         }
     }
 
@@ -156,7 +156,13 @@ impl World {
         let Some(instances) = self.types.get_mut(to.aggregate_type()) else {
             not_added(to.aggregate_type())
         };
-        match instances.deliver(to.id(), command, self.now, cause.occurred_at()) {
+        match instances.deliver(
+            to.id(),
+            command,
+            self.now,
+            cause.occurred_at(),
+            cause.metadata.clone(),
+        ) {
             Delivered::Accepted(actions) => {
                 self.schedule(to, actions, Some(cause));
                 None
@@ -184,6 +190,7 @@ impl World {
                 source: source.clone(),
                 delivery,
                 depth: cause.map_or(0, |cause| cause.depth) + 1,
+                metadata: self.metadata_of(cause),
             };
             let Some(timer) = &pending.delivery.timer else {
                 self.queue.push_back(pending);
@@ -199,6 +206,7 @@ impl World {
                 && pending.delivery.cron() == current.delivery.cron()
             {
                 current.delivery.command = pending.delivery.command;
+                current.metadata = pending.metadata;
                 continue;
             }
             let slot = (timer.due_us, self.timers_set);

@@ -70,10 +70,11 @@ impl World {
         if self.erased.contains(stream) {
             return Some(Ok(()));
         }
+        let metadata = self.metadata_of(cause);
         let Some(instances) = self.types.get_mut(stream.aggregate_type()) else {
             not_added(stream.aggregate_type())
         };
-        let erased = instances.erase(stream.id(), self.now)?;
+        let erased = instances.erase(stream.id(), self.now, metadata)?;
         Some(erased.map(|actions| {
             self.erased.insert(stream.clone());
             self.timers.retain(|_, timer| timer.source != *stream);

@@ -11,6 +11,7 @@ use super::unique::{CommandError, NamedValue};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::guard::{Guard, GuardError};
 use crate::api::effects::{self, Reactor};
+use crate::api::metadata::MetadataBuf;
 use crate::api::unique::VALUE_TAKEN;
 use crate::format::effects::{Action, JsonCommand};
 use crate::format::variant;
@@ -39,8 +40,9 @@ impl<A: Aggregate> Instances<A> {
         command: A::Command,
         now: Timestamp,
         occurred_at: Option<Timestamp>,
+        metadata: MetadataBuf,
     ) -> Result<Applied<A>, CommandError<A::Rejection>> {
-        let mut next = self.copy_of(id, now);
+        let mut next = self.copy_of(id, now, metadata);
         let before = next.unique_values();
         next.occurred_at = occurred_at;
         let decided = next.decide(command, &self.reactors);
@@ -54,8 +56,9 @@ impl<A: Aggregate> Instances<A> {
         decided.map_err(CommandError::Rejected)
     }
 
-    pub(super) fn copy_of(&self, id: &str, now: Timestamp) -> Given<A> {
+    pub(super) fn copy_of(&self, id: &str, now: Timestamp, metadata: MetadataBuf) -> Given<A> {
         let mut copy = given::<A>([]).id(id).at(now);
+        copy.metadata = metadata;
         if let Some(original) = self.by_id.get(id) {
             copy.state = original.given.state.clone();
             copy.replicas.clone_from(&original.given.replicas);
@@ -87,10 +90,16 @@ pub(super) trait AnyInstances: Any {
         command: &JsonCommand,
         now: Timestamp,
         occurred_at: Option<Timestamp>,
+        metadata: MetadataBuf,
     ) -> Delivered;
 
     /// Erases an aggregate. Returns the resulting effects or its refusal; `None` if it has no events.
-    fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>>;
+    fn erase(
+        &mut self,
+        id: &str,
+        now: Timestamp,
+        metadata: MetadataBuf,
+    ) -> Option<Result<Vec<Action>, &'static str>>;
 
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
 
@@ -101,13 +110,18 @@ pub(super) trait AnyInstances: Any {
 
     fn holder(&self, value: &NamedValue) -> Option<&str>;
 
-    fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy>;
+    fn copy(&self, id: &str, now: Timestamp, metadata: MetadataBuf) -> Box<dyn AnyCopy>;
 }
 
 impl<A: Aggregate> AnyInstances for Instances<A> {
-    fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>> {
+    fn erase(
+        &mut self,
+        id: &str,
+        now: Timestamp,
+        metadata: MetadataBuf,
+    ) -> Option<Result<Vec<Action>, &'static str>> {
         let instance = self.by_id.get_mut(id).filter(|it| !it.events.is_empty())?;
-        instance.given.now = now;
+        (instance.given.now, instance.given.metadata) = (now, metadata);
         let erased = instance.given.erase();
         if erased.is_ok() {
             self.by_id.remove(id);
@@ -131,8 +145,8 @@ impl<A: Aggregate> AnyInstances for Instances<A> {
         self.holder_of(value)
     }
 
-    fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy> {
-        Box::new(WorkingCopy::of(self, id, now))
+    fn copy(&self, id: &str, now: Timestamp, metadata: MetadataBuf) -> Box<dyn AnyCopy> {
+        Box::new(WorkingCopy::of(self, id, now, metadata))
     }
 
     fn deliver(
@@ -141,9 +155,10 @@ impl<A: Aggregate> AnyInstances for Instances<A> {
         command: &JsonCommand,
         now: Timestamp,
         occurred_at: Option<Timestamp>,
+        metadata: MetadataBuf,
     ) -> Delivered {
         let command = effects::parse::<A>(command).unwrap_or_else(|error| panic!("{error}"));
-        match self.decide(id, command, now, occurred_at) {
+        match self.decide(id, command, now, occurred_at, metadata) {
             Ok((_, actions)) => Delivered::Accepted(actions),
             Err(CommandError::ValueTaken(_)) => Delivered::Rejected {
                 code: VALUE_TAKEN.to_owned(),

@@ -10,6 +10,7 @@ use super::{Instances, Pending, World, not_added};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::Reactor;
 use crate::api::layout::Layout;
+use crate::api::metadata::{Metadata, MetadataBuf};
 use crate::api::names::StreamName;
 use crate::api::per_type;
 use crate::api::request::Answer;
@@ -113,7 +114,7 @@ impl World {
         streams: &[StreamName],
         cause: Option<&Pending>,
     ) -> Result<(), TransactionError<T::Rejection>> {
-        let mut copies = self.copy(streams, cause.and_then(Pending::occurred_at));
+        let mut copies = self.copy(streams, cause);
         let types = streams.iter().map(StreamName::aggregate_type);
         let types = types.filter_map(|name| self.types.get(name)?.registry().erased(name));
         let schemas = ParticipantTypes(types.cloned().collect());
@@ -140,10 +141,11 @@ impl World {
     }
 
     #[track_caller]
-    fn copy(&self, streams: &[StreamName], occurred_at: Option<Timestamp>) -> Copies {
+    fn copy(&self, streams: &[StreamName], cause: Option<&Pending>) -> Copies {
         let mut copies = Copies {
             now: self.now,
-            occurred_at,
+            occurred_at: cause.and_then(Pending::occurred_at),
+            metadata: self.metadata_of(cause),
             members: Vec::new(),
             actions: Vec::new(),
             last_changes: BTreeMap::new(),
@@ -153,7 +155,8 @@ impl World {
             let Some(instances) = self.types.get(stream.aggregate_type()) else {
                 not_added(stream.aggregate_type())
             };
-            copies.members.push(instances.copy(stream.id(), self.now));
+            let copy = instances.copy(stream.id(), self.now, copies.metadata.clone());
+            copies.members.push(copy);
         }
         copies
     }
@@ -229,6 +232,7 @@ fn command_rejection(aborted: Aborted) -> (usize, String) {
 struct Copies {
     now: Timestamp,
     occurred_at: Option<Timestamp>,
+    metadata: MetadataBuf,
     members: Vec<Box<dyn AnyCopy>>,
     /// For each command, the index of the participant that decided it, and its effects.
     actions: Vec<(usize, Vec<Action>)>,
@@ -247,6 +251,10 @@ impl Members for Copies {
 
     fn occurred_at(&self) -> Option<Timestamp> {
         self.occurred_at
+    }
+
+    fn metadata(&self) -> Metadata<'_> {
+        self.metadata.borrowed()
     }
 
     fn state(&self, participant: usize) -> &dyn Any {
@@ -300,9 +308,14 @@ pub(super) struct WorkingCopy<A: Aggregate> {
 }
 
 impl<A: Aggregate> WorkingCopy<A> {
-    pub(super) fn of(instances: &Instances<A>, id: &str, now: Timestamp) -> Self {
+    pub(super) fn of(
+        instances: &Instances<A>,
+        id: &str,
+        now: Timestamp,
+        metadata: MetadataBuf,
+    ) -> Self {
         Self {
-            given: instances.copy_of(id, now),
+            given: instances.copy_of(id, now, metadata),
             new_events: Vec::new(),
             reactors: instances.reactors.clone(),
         }

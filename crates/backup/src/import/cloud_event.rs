@@ -1,17 +1,20 @@
 //! One CloudEvent in the JSON format, and what its attributes mean to an import.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
+use phalanx_actors::metadata::{ATTRIBUTE_PREFIX, MetadataBuf, check_key};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::runtime::types::TypeRegistry;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::EventError;
+use super::input::SyntaxError;
 
 /// The attributes that an import uses. Others are ignored, as CloudEvents requires. An attribute that may be a string
 /// or a number is kept as raw JSON, and read with [`text`].
@@ -71,6 +74,24 @@ impl<'a> CloudEvent<'a> {
         self.source.starts_with("/v1/aggregates/")
             && self.version().is_some()
             && text(self.position).is_some_and(|text| text.parse::<Position>().is_ok())
+    }
+
+    /// The metadata of an event that Phalanx has exported. `json` is the whole event. Another store's attributes may begin
+    /// with `meta` too, but mean something else.
+    pub(super) fn metadata(&self, json: &[u8]) -> Result<MetadataBuf, EventError> {
+        let prefix = ATTRIBUTE_PREFIX.as_bytes();
+        // Most events have none, and need not be parsed again.
+        if !self.is_exported() || !json.windows(prefix.len()).any(|it| it == prefix) {
+            return Ok(MetadataBuf::default());
+        }
+        let attributes: BTreeMap<String, &RawValue> =
+            serde_json::from_slice(json).map_err(|error| SyntaxError::Json(error.to_string()))?;
+        let pairs = attributes.iter().filter_map(|(name, value)| {
+            let key = name.strip_prefix(ATTRIBUTE_PREFIX)?;
+            check_key(key).ok()?;
+            Some((key, text(Some(*value)).unwrap_or_default()))
+        });
+        Ok(MetadataBuf::new(pairs)?)
     }
 
     /// The aggregate type of an exported event that names no runtime. Its code is in Rust, or of the first runtime.

@@ -47,6 +47,9 @@ impl fmt::Display for Location {
     }
 }
 
+/// An event, and the text that it was parsed from.
+pub(super) type WithJson<'a, T> = (T, &'a [u8]);
+
 pub(super) enum Next<T> {
     Event(T),
     /// Call [`Input::fill`], then retry.
@@ -114,7 +117,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
     /// The next event or error, with its location.
     pub(super) fn next<'a, T: Deserialize<'a>>(
         &'a mut self,
-    ) -> (Location, Result<Next<T>, SyntaxError>) {
+    ) -> (Location, Result<Next<WithJson<'a, T>>, SyntaxError>) {
         let found = self.find_event();
         let location = Location {
             line: self.line,
@@ -155,7 +158,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
         }
     }
 
-    fn parse<'a, T: Deserialize<'a>>(&'a mut self) -> Result<Next<T>, SyntaxError> {
+    fn parse<'a, T: Deserialize<'a>>(&'a mut self) -> Result<Next<WithJson<'a, T>>, SyntaxError> {
         let rest = self.buffer.get(self.start..).unwrap_or_default();
         let within_limit = rest.get(..self.max_event_bytes).unwrap_or(rest);
         let mut values = serde_json::Deserializer::from_slice(within_limit).into_iter();
@@ -170,7 +173,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
                     self.state = State::AfterEvent;
                     self.batch_events += 1;
                 }
-                return Ok(Next::Event(event));
+                return Ok(Next::Event((event, text)));
             }
             Err(error) => error,
         };
@@ -213,7 +216,9 @@ mod tests {
         let mut events = Vec::new();
         loop {
             match input.next::<&RawValue>() {
-                (location, Ok(Next::Event(event))) => events.push(format!("{location}: {event}")),
+                (location, Ok(Next::Event((event, _)))) => {
+                    events.push(format!("{location}: {event}"))
+                }
                 (_, Ok(Next::Incomplete)) => input.fill().await.unwrap(),
                 (_, Ok(Next::End)) => return Ok(events),
                 (location, Err(error)) => return Err(format!("{location}: {error}")),

@@ -18,7 +18,9 @@ pub async fn types_of_first_runtime(
     let mut types = BTreeSet::new();
     loop {
         match input.next::<CloudEvent<'_>>().1 {
-            Ok(Next::Event(event)) => types.extend(event.type_without_runtime().map(str::to_owned)),
+            Ok(Next::Event((event, _))) => {
+                types.extend(event.type_without_runtime().map(str::to_owned))
+            }
             Ok(Next::Incomplete) => input.fill().await?,
             Ok(Next::End) | Err(_) => return Ok(types),
         }

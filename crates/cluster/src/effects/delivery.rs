@@ -222,6 +222,11 @@ impl Deliverer {
             delivery.business_time_us(),
         );
         command.precondition = precondition;
+        if !effect.metadata.is_empty()
+            && self.router.passes_metadata(cause.position.shard, effect)?
+        {
+            Origin::add_metadata(&mut command.origin, effect.metadata.clone());
+        }
         let timer = (delivery.timer.as_ref()).map(|timer| (timer.name.clone(), id.clone()));
         let command = command.lasting(Some(cause.clone()), timer);
         (self
@@ -340,7 +345,7 @@ impl Deliverer {
         }
         let key = effects::reply_key(&effect.key());
         let reply = request(effect, traceparent, command, key, None);
-        let reply = reply.lasting(Some(cause), None);
+        let reply = (reply.with_metadata(effect.metadata.clone())).lasting(Some(cause), None);
         let replied = self.send(&id.source, &reply).await;
         let replied = replied.map_err(Undeliverable::Reply)?;
         activity::replied(&id.source, &reply.command, &replied);

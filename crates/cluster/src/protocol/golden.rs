@@ -58,6 +58,8 @@ fn recorded() -> RecordedEvent {
         traceparent: String::new(),
         principal: String::new(),
         occurred_at: None,
+        metadata: Default::default(),
+        module_version: None,
     }
 }
 

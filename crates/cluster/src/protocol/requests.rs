@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use phalanx_actors::format::codec::{self, HEADER_LEN, ValueType};
 use phalanx_actors::format::effects::EffectId;
 use phalanx_actors::format::lasting::Cause;
+use phalanx_actors::metadata::{Metadata, MetadataBuf};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
@@ -89,6 +90,8 @@ enum What<'a> {
     /// Reads the state at this sequence number, or the current state if `None`. The `Audience`, which says who is
     /// reading, follows the header as JSON.
     ClientRead(Option<u64>),
+    /// The metadata of a command or a transaction, whose own `What` follows the header. Since protocol 12.
+    Metadata(&'a str),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -247,6 +250,15 @@ pub(crate) fn encode(
         }
         OperationRef::Compare(Comparison::WhatIf(body)) => (What::Hypothetical, &body[..]),
     };
+    let metadata = match operation {
+        OperationRef::Command(request) => request.metadata(),
+        OperationRef::Transaction(envelope) => envelope.request.metadata(),
+        _ => Metadata::NONE,
+    };
+    let (what, following) = match metadata.is_empty() {
+        true => (what, None),
+        false => (What::Metadata(metadata.stored()), Some(what)),
+    };
     let head = Head {
         stream: header.stream.as_str(),
         term: header.term,
@@ -256,9 +268,16 @@ pub(crate) fn encode(
     };
     seal(ValueType::Question, 512 + body.len(), |out| {
         codec::append(out, &head)?;
+        if let Some(what) = &following {
+            codec::append(out, what)?;
+        }
         out.extend_from_slice(body);
         Ok(())
     })
+}
+
+fn impossible_metadata() -> WireError {
+    WireError::Impossible { what: "metadata" }
 }
 
 fn impossible_audience(_: serde_json::Error) -> WireError {
@@ -309,7 +328,13 @@ fn origin(
 
 pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), WireError> {
     let payload = open(ValueType::Question, message)?;
-    let (head, rest): (Head<'_>, _) = codec::take_borrowed(payload)?;
+    let (mut head, mut rest): (Head<'_>, _) = codec::take_borrowed(payload)?;
+    let mut metadata = MetadataBuf::default();
+    if let What::Metadata(stored) = head.what {
+        metadata = MetadataBuf::new(Metadata::from_stored(stored).iter())
+            .map_err(|_| impossible_metadata())?;
+        (head.what, rest) = codec::take_borrowed(rest)?;
+    }
     let header = RequestHeader {
         stream: StreamName::from_stored(head.stream)
             .ok_or(WireError::Impossible { what: "stream" })?,
@@ -332,7 +357,7 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
     }
     let body = || message.slice(HEADER_LEN + payload.len() - rest.len()..);
     let received = |request| unpack_key(request).map(Operation::Command);
-    let decoded = match head.what {
+    let mut decoded = match head.what {
         What::Command(command) => received(command.request(body()))?,
         What::CommandWith {
             command,
@@ -397,7 +422,14 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
         )),
         What::Between { from, to } => Operation::Compare(Comparison::Between { from, to }),
         What::Hypothetical => Operation::Compare(Comparison::WhatIf(body())),
+        What::Metadata(_) => return Err(impossible_metadata()),
     };
+    match &mut decoded {
+        Operation::Command(request) => Origin::add_metadata(&mut request.origin, metadata),
+        Operation::Transaction(it) => Origin::add_metadata(&mut it.request.origin, metadata),
+        _ if metadata.is_empty() => {}
+        _ => return Err(impossible_metadata()),
+    }
     Ok((header, decoded))
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::format::codec::{self, ValueType};
+use phalanx_actors::metadata::{Metadata, MetadataBuf};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::history::{Compared, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{Accepted, Answer, EventView, Failure, FailureKind, StateView};
@@ -76,6 +77,12 @@ enum What<'a> {
     },
     #[serde(borrow)]
     Transaction(transactions::Outcome<'a>),
+    /// Like `HistoryWith`, with each event's metadata and module version, if any has one. Since protocol 12.
+    HistoryWithMetadata {
+        #[serde(borrow)]
+        events: Vec<RecordedWithMetadata<'a>>,
+        next_sequence: Option<u64>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -196,6 +203,14 @@ struct RecordedWith<'a> {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+struct RecordedWithMetadata<'a> {
+    #[serde(borrow)]
+    event: RecordedWith<'a>,
+    metadata: &'a str,
+    module_version: Option<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
 struct State<'a> {
     sequence_number: u64,
     shard: u32,
@@ -269,6 +284,7 @@ pub(crate) fn weight(event: &RecordedEvent) -> usize {
         + event.correlation_id.len()
         + event.traceparent.len()
         + event.principal.len()
+        + event.metadata.borrowed().stored().len()
         + event.event_type.len()
         + 64
 }
@@ -279,9 +295,17 @@ fn events_weight(events: &[EventView]) -> usize {
 }
 
 fn of_history(page: &HistoryPage) -> Weighed<'_> {
-    let what = What::HistoryWith {
-        events: page.events.iter().map(recorded_with).collect(),
-        next_sequence: page.next_sequence,
+    let (events, next_sequence) = (&page.events, page.next_sequence);
+    let is_plain = |it: &RecordedEvent| it.metadata.is_empty() && it.module_version.is_none();
+    let what = match events.iter().all(is_plain) {
+        true => What::HistoryWith {
+            events: events.iter().map(recorded_with).collect(),
+            next_sequence,
+        },
+        false => What::HistoryWithMetadata {
+            events: events.iter().map(recorded_with_metadata).collect(),
+            next_sequence,
+        },
     };
     (what, page.events.iter().map(weight).sum())
 }
@@ -394,6 +418,14 @@ fn recorded_with(event: &RecordedEvent) -> RecordedWith<'_> {
     }
 }
 
+fn recorded_with_metadata(event: &RecordedEvent) -> RecordedWithMetadata<'_> {
+    RecordedWithMetadata {
+        event: recorded_with(event),
+        metadata: event.metadata.borrowed().stored(),
+        module_version: event.module_version,
+    }
+}
+
 pub(crate) fn decode(stream: &StreamName, message: &[u8]) -> Result<(NodeId, Reply), WireError> {
     let payload = open(ValueType::Said, message)?;
     let (message, rest): (Message<'_>, _) = codec::take_borrowed(payload)?;
@@ -453,6 +485,10 @@ fn to_reply(stream: &StreamName, what: What<'_>) -> Result<Reply, WireError> {
             events,
             next_sequence,
         } => return history(events.iter().map(to_recorded_with), next_sequence),
+        What::HistoryWithMetadata {
+            events,
+            next_sequence,
+        } => return history(events.iter().map(to_recorded_with_metadata), next_sequence),
         What::Compared {
             before,
             after,
@@ -525,6 +561,8 @@ fn to_recorded(event: &Recorded<'_>) -> Result<RecordedEvent, WireError> {
         traceparent: event.traceparent.to_owned(),
         principal: String::new(),
         occurred_at: None,
+        metadata: MetadataBuf::default(),
+        module_version: None,
     })
 }
 
@@ -537,6 +575,15 @@ fn to_recorded_with(with: &RecordedWith<'_>) -> Result<RecordedEvent, WireError>
             .transpose()
             .map_err(|_| WireError::Impossible { what: "time" })?,
         ..to_recorded(&with.event)?
+    })
+}
+
+fn to_recorded_with_metadata(with: &RecordedWithMetadata<'_>) -> Result<RecordedEvent, WireError> {
+    let metadata = MetadataBuf::new(Metadata::from_stored(with.metadata).iter());
+    Ok(RecordedEvent {
+        metadata: metadata.map_err(|_| WireError::Impossible { what: "metadata" })?,
+        module_version: with.module_version,
+        ..to_recorded_with(&with.event)?
     })
 }
 

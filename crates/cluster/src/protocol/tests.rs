@@ -228,6 +228,8 @@ fn recorded() -> impl Strategy<Value = RecordedEvent> {
                     traceparent: texts.2,
                     principal: texts.3,
                     occurred_at,
+                    metadata: Default::default(),
+                    module_version: schema_version.is_multiple_of(8).then_some(sequence_number),
                 }
             },
         )

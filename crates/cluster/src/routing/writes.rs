@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use phalanx_actors::CommandModel;
+use phalanx_actors::metadata;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
@@ -91,6 +92,7 @@ impl Router {
         command: &CommandRequest,
         within: Duration,
     ) -> Result<Answer, Failure> {
+        self.check_metadata(command)?;
         let write = Write::Command(command.clone());
         let result = self.write(stream, write, within).await;
         let result = result.and_then(expect_answer);
@@ -106,6 +108,7 @@ impl Router {
         within: Duration,
     ) -> Result<TransactionAnswer, Failure> {
         let (name, request) = (transaction.name(), &transaction.request);
+        self.check_metadata(request)?;
         // Without peers or tracing, skip finding the participants. The model validates them anyway.
         if name.is_some() && self.0.cluster.is_none() && self.tracer().is_none() {
             return match Box::pin(self.0.model.transact(None, transaction.clone())).await {
@@ -138,6 +141,14 @@ impl Router {
         transaction: &TransactionEnvelope,
     ) -> Result<Vec<StreamName>, InvalidTransaction> {
         self.0.model.participants(transaction).await
+    }
+
+    /// Refuses metadata while a member may run the last release, which can neither receive nor show it.
+    fn check_metadata(&self, request: &CommandRequest) -> Result<(), Failure> {
+        match request.metadata().is_empty() {
+            true => Ok(()),
+            false => self.require_format(metadata::FORMAT, "a command with metadata"),
+        }
     }
 
     async fn write(

@@ -5,4 +5,5 @@ pub(crate) mod events;
 pub(crate) mod scan;
 pub(crate) mod search;
 pub(crate) mod selection;
+mod senders;
 pub(crate) mod watch;

@@ -11,6 +11,7 @@ use phalanx_actors::format::idempotency;
 use phalanx_actors::request::Origin;
 
 use super::conditions::{CommandCondition, Tags};
+use super::metadata::{self, METADATA};
 use super::time;
 use super::trace::TraceParent;
 use crate::response::problem::Problem;
@@ -59,7 +60,7 @@ pub(crate) struct CommandHeaders {
     /// What the reply should carry.
     pub(crate) prefer: Option<Return>,
     pub(crate) trace: Option<TraceParent>,
-    /// The command's principal and business time.
+    /// The command's principal, business time and metadata.
     pub(crate) origin: Option<Box<Origin>>,
 }
 
@@ -75,7 +76,7 @@ impl CommandHeaders {
     ) -> Result<Self, Problem> {
         let mut read = Self::default();
         let mut if_match: Option<Tags> = None;
-        let mut absent = false;
+        let (mut absent, mut has_metadata) = (false, false);
         let mut happened: Option<Timestamp> = None;
         for (name, value) in headers {
             if *name == CONTENT_TYPE {
@@ -107,6 +108,8 @@ impl CommandHeaders {
                         "Phalanx-Occurred-At appears twice",
                     ));
                 }
+            } else if *name == METADATA {
+                has_metadata = true;
             } else if *name == CONTENT_ENCODING {
                 check_plain(value)?;
             }
@@ -115,6 +118,9 @@ impl CommandHeaders {
         read.condition = CommandCondition::new(if_match.as_ref(), absent);
         read.trace = trace(headers);
         read.origin = Origin::said(principal, happened);
+        if has_metadata {
+            Origin::add_metadata(&mut read.origin, metadata::read(headers)?);
+        }
         Ok(read)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key (numbers BE)                                              value
-//! shard, type 0 id 0, 3, sequence u64, number u32               the effect
+//! shard, type 0 id 0, 3, sequence u64, number u32               the effect, and its metadata if any (format 7)
 //! shard, type 0 id 0, 4, timer name                             its id
 //! shard, 1, position u64, number u32                            id: to deliver at once, in log order
 //! shard, 2, due time u64, position u64, number u32              id: timers, by time
@@ -14,6 +14,7 @@
 //!
 //! Invariant: every effect is in exactly one queue. A rejected one has finished, and is in none.
 
+use phalanx_actors::Metadata;
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::names::{ShardId, StreamName};
@@ -249,6 +250,23 @@ pub(crate) fn is_effect_key(key: &[u8]) -> bool {
 
 pub(crate) fn seal<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     codec::seal(ValueType::Entry, SCHEMA, value)
+}
+
+/// An effect's row. Its metadata, if it has any, follows the other fields (format 7).
+pub(crate) fn seal_effect(effect: &PendingEffect) -> Result<Vec<u8>, CodecError> {
+    match effect.metadata.is_empty() {
+        true => seal(effect),
+        false => seal(&(effect, effect.metadata.borrowed().stored())),
+    }
+}
+
+pub(crate) fn open_effect(bytes: &[u8]) -> Result<PendingEffect, CodecError> {
+    let payload = codec::open(ValueType::Entry, bytes)?.1;
+    let (mut effect, rest) = codec::take_borrowed::<PendingEffect>(payload)?;
+    if !rest.is_empty() {
+        effect.metadata = Metadata::from_stored(&codec::from_bytes::<String>(rest)?).into();
+    }
+    Ok(effect)
 }
 
 pub(crate) fn open<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {

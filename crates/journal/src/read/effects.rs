@@ -136,7 +136,8 @@ impl Journal {
         shard: ShardId,
         id: &EffectId,
     ) -> Result<Option<PendingEffect>, JournalError> {
-        self.effect_row(shard, &effect_rows::effect_key(shard, id))
+        let key = effect_rows::effect_key(shard, id);
+        self.open_row(shard, &key, effect_rows::open_effect)
     }
 
     pub(super) fn timer_id(
@@ -157,7 +158,7 @@ impl Journal {
         skip: impl Fn(&EffectId) -> bool,
     ) -> Result<EffectPage, JournalError> {
         let id_of = |value: &[u8]| match range.is_of_stream {
-            true => effect_rows::open(value).map(|effect: PendingEffect| effect.id),
+            true => effect_rows::open_effect(value).map(|effect| effect.id),
             false => effect_rows::open(value),
         };
         // Collect the ids now and read the effects afterwards, because the disk may hold a lock during a
@@ -284,11 +285,20 @@ impl Journal {
         shard: ShardId,
         key: &[u8],
     ) -> Result<Option<T>, JournalError> {
+        self.open_row(shard, key, effect_rows::open)
+    }
+
+    fn open_row<T>(
+        &self,
+        shard: ShardId,
+        key: &[u8],
+        open: fn(&[u8]) -> Result<T, CodecError>,
+    ) -> Result<Option<T>, JournalError> {
         let shared = &self.0.shared;
         let shard = shared.readable(shard)?;
         let value = shared.disk.get(Table::Index, key);
         let value = value.map_err(|error| shard.read_failed(WHAT, error))?;
-        let row = value.as_deref().map(effect_rows::open).transpose();
+        let row = value.as_deref().map(open).transpose();
         row.map_err(|error| shard.corrupt(WHAT, error))
     }
 }

@@ -381,3 +381,27 @@ fn the_stored_bytes_of_sections_and_rows_are_unchanged() {
     let recorded = std::fs::read_to_string(file).unwrap();
     assert!(now == recorded, "{file} differs from:\n{now}");
 }
+
+#[test]
+fn an_effects_metadata_follows_its_other_fields() {
+    use crate::format::effect_rows;
+
+    let section = Section {
+        effects: vec![StoredEffect {
+            event: 0,
+            action: send("b"),
+        }],
+        ..Section::default()
+    };
+    let changes = effects::changes(&record(&stream("a"), 1, 1, "k", &section)).unwrap();
+    let Some(effects::Change::Add(mut effect)) = changes.into_iter().next() else {
+        panic!("no effect");
+    };
+    let without = effect_rows::seal_effect(&effect).unwrap();
+    assert_eq!(without, effect_rows::seal(&effect).unwrap());
+    effect.metadata = phalanx_actors::Metadata::from_stored("a=b\n").into();
+    let with = effect_rows::seal_effect(&effect).unwrap();
+    let expected = [&without[codec::HEADER_LEN..], &b"\x04a=b\n"[..]].concat();
+    assert_eq!(with[codec::HEADER_LEN..], expected[..]);
+    assert_eq!(effect_rows::open_effect(&with).unwrap(), *effect);
+}

@@ -84,8 +84,8 @@ impl<'a> EffectIndex<'a> {
     }
 
     /// Adds an effect, replacing any timer with the same name. If `effect` is a cron timer that `continues` the
-    /// existing one, only the command and principal are replaced. The timer keeps its id and due time, and therefore
-    /// its idempotency key, so an occurrence that is due, in flight or just delivered runs exactly once.
+    /// existing one, only the command, principal and metadata are replaced. The timer keeps its id and due time, and
+    /// therefore its idempotency key, so an occurrence that is due, in flight or just delivered runs exactly once.
     fn set(&mut self, effect: PendingEffect) -> Result<()> {
         if let Some(timer) = &effect.delivery.timer
             && let Some(mut pending) = self.cancel(&effect.id.source, &timer.name)?
@@ -93,6 +93,7 @@ impl<'a> EffectIndex<'a> {
         {
             pending.delivery.command = effect.delivery.command;
             pending.principal = effect.principal;
+            pending.metadata = effect.metadata;
             return self.add(&pending);
         }
         self.add(&effect)
@@ -103,12 +104,15 @@ impl<'a> EffectIndex<'a> {
             self.put(key, &effect.id)?;
         }
         *self.counts.of(effect) += 1;
-        self.put(effect_rows::effect_key(self.shard, &effect.id), effect)
+        let key = effect_rows::effect_key(self.shard, &effect.id);
+        self.changed
+            .insert(key, Some(effect_rows::seal_effect(effect)?));
+        Ok(())
     }
 
     fn remove(&mut self, id: &EffectId) -> Result<Option<PendingEffect>> {
         let key = effect_rows::effect_key(self.shard, id);
-        let Some(effect) = self.get::<PendingEffect>(&key)? else {
+        let Some(effect) = self.get_with(&key, effect_rows::open_effect)? else {
             return Ok(None);
         };
         for key in self.pointers(&effect).into_iter().chain([key]) {
@@ -139,7 +143,7 @@ impl<'a> EffectIndex<'a> {
             ControlFlow::Continue(())
         })?;
         for key in keys {
-            if let Some(effect) = self.get::<PendingEffect>(&key)?.filter(picks) {
+            if let Some(effect) = self.get_with(&key, effect_rows::open_effect)?.filter(picks) {
                 self.remove(&effect.id)?;
             }
         }
@@ -214,11 +218,19 @@ impl<'a> EffectIndex<'a> {
     }
 
     pub(super) fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {
+        self.get_with(key, effect_rows::open)
+    }
+
+    fn get_with<T>(
+        &self,
+        key: &[u8],
+        open: fn(&[u8]) -> std::result::Result<T, CodecError>,
+    ) -> Result<Option<T>> {
         let value = match self.changed.get(key) {
-            Some(changed) => changed.as_deref().map(effect_rows::open),
+            Some(changed) => changed.as_deref().map(open),
             None => {
                 let stored = self.disk.get(Table::Index, key)?;
-                stored.as_deref().map(effect_rows::open)
+                stored.as_deref().map(open)
             }
         };
         Ok(value.transpose()?)

@@ -122,6 +122,10 @@ impl Members for Counters {
         None
     }
 
+    fn metadata(&self) -> crate::Metadata<'_> {
+        crate::Metadata::NONE
+    }
+
     fn state(&self, participant: usize) -> &dyn Any {
         &self.0[participant].0
     }
@@ -132,13 +136,7 @@ impl Members for Counters {
 
     fn send(&mut self, at: usize, name: &str, command: AnyCommand) -> Result<(), Box<Answer>> {
         let (total, sequence_number) = &mut self.0[at];
-        let context = Context {
-            aggregate_id: "",
-            sequence_number: *sequence_number,
-            now: Timestamp::UNIX_EPOCH,
-            principal: None,
-            occurred_at: None,
-        };
+        let context = Context::new("", *sequence_number, Timestamp::UNIX_EPOCH);
         let command = command.downcast::<Command>().unwrap();
         let events = Counter::decide(total, *command, &context);
         for event in events.map_err(|rejection| Box::new(rejected(&rejection).unwrap()))? {

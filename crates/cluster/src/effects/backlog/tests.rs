@@ -53,6 +53,7 @@ impl Shard {
             depth: 1,
             parked: None,
             resend: 0,
+            metadata: Default::default(),
         }
     }
 

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::presentation::Identity;
 use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use phalanx_actors::runtime::audience::Audience;
+use phalanx_actors::runtime::transaction::TransactionEnvelope;
 
 use super::{Golden, lines};
 use crate::protocol::*;
@@ -126,6 +128,24 @@ fn a_command_keeps_its_bytes() {
     command.is_internal = true;
     command.request_digest = Some([7; 16]);
     assert_pinned("question.trusted", &Operation::Command(command));
+}
+
+#[test]
+fn metadata_precedes_a_command_or_a_transaction() {
+    let mut golden = Golden::version(12);
+    let request = deposit().with_metadata(MetadataBuf::new([("reason", "refund")]).unwrap());
+    let transaction = TransactionEnvelope::new(request.clone());
+    for (name, sent) in [
+        ("question.metadata.command", Operation::Command(request)),
+        (
+            "question.metadata.transaction",
+            Operation::Transaction(transaction),
+        ),
+    ] {
+        let written = encode_operation(&header(), sent.borrowed()).unwrap();
+        assert_reads_as(&golden.check(name, &written), &sent);
+    }
+    golden.end();
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::history::{Compared, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{Accepted, Answer, EventView, Failure, FailureKind, StateView};
@@ -134,5 +135,23 @@ fn responses_keep_their_bytes() {
         let (node, read) = decode(&stream, &stored).unwrap();
         assert_eq!((node, format!("{read:?}")), (3, format!("{answer:?}")));
     }
+    golden.end();
+}
+
+#[test]
+fn a_history_with_metadata_keeps_its_bytes() {
+    let mut golden = Golden::version(12);
+    let event = RecordedEvent {
+        metadata: MetadataBuf::new([("reason", "refund")]).unwrap(),
+        module_version: Some(3),
+        ..recorded()
+    };
+    let answer = Reply::History(HistoryPage {
+        events: vec![event, recorded()],
+        next_sequence: None,
+    });
+    let stored = golden.check("said.metadata", &encode(3, &answer).unwrap());
+    let (_, read) = decode(&StreamName::new("account", "a-1").unwrap(), &stored).unwrap();
+    assert_eq!(format!("{read:?}"), format!("{answer:?}"));
     golden.end();
 }

@@ -106,6 +106,8 @@ fn a_page_never_ends_between_the_parts_of_one_stored_event() {
         traceparent: String::new(),
         principal: String::new(),
         occurred_at: None,
+        metadata: Default::default(),
+        module_version: None,
     };
     let page = |sequences: &[u64]| {
         let page = truncate_page(HistoryPage {

@@ -156,6 +156,9 @@ struct ActiveModule {
     publications: Vec<String>,
     /// All stored versions.
     versions: Vec<u64>,
+    /// When each version became active, oldest first. It stayed so until the next. Omitted when listing modules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    activations: Vec<ModuleActivation>,
     /// Omitted when listing modules.
     #[serde(skip_serializing_if = "Option::is_none")]
     check: Option<CheckStatus>,
@@ -165,6 +168,15 @@ struct ActiveModule {
     /// Why `unique` could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     unique_error: Option<String>,
+}
+
+/// A deployment or a rollback.
+#[derive(Debug, Serialize, JsonSchema)]
+struct ModuleActivation {
+    version: u64,
+    /// Null if release 0.6.0 or an earlier one activated the version.
+    #[schemars(extend("format" = "date-time"))]
+    time: Option<String>,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -232,6 +244,7 @@ fn describe(installed: &Installed, name: &str) -> Option<ActiveModule> {
             .map(|it| it.reader.name.clone())
             .collect(),
         versions: (1..=entry.latest_number()).collect(),
+        activations: Vec::new(),
         check: None,
         unique: Vec::new(),
         unique_error: None,
@@ -259,6 +272,10 @@ async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -
         Box::pin(unique_status(&app, &installed, &module.name)),
     );
     module.check = Some(check);
+    for (version, time) in installed.activations(&module.name) {
+        let time = time.map(|it| it.to_string());
+        module.activations.push(ModuleActivation { version, time });
+    }
     match status {
         Ok(status) => module.unique = status,
         Err(failure) => module.unique_error = Some(failure.to_string()),

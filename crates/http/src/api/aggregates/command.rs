@@ -39,7 +39,7 @@ use crate::request::connection_state::ConnectionState;
 use crate::request::headers::{
     CommandHeaders, IDEMPOTENCY_KEY, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
 };
-use crate::request::query;
+use crate::request::{metadata, query};
 use crate::response::answers::{refusal, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -128,6 +128,12 @@ pub(super) fn parameters() -> Vec<Value> {
             "Phalanx-Occurred-At",
             "When the reported fact happened in the real world, as an RFC 3339 time from 1900 to 2199. Events show \
              it as `occurredat`. Their `time` remains the time at which the command was decided.",
+            string(),
+        ),
+        header(
+            metadata::NAME,
+            "Your own text, such as `reason=refund,device=ios`, with percent-encoded values. Events show it as \
+             `metareason` and `metadevice`. At most 16 keys of 1 to 16 characters from a-z and 0-9, and 1 KiB.",
             string(),
         ),
         query(

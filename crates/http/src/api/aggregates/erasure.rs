@@ -42,11 +42,12 @@ use crate::routes::{NodeRole, Permission};
 const MAX_RELEASE_DURATION: Duration = Duration::from_secs(10);
 
 /// The command parameters that also apply to erasures.
-const COMMAND_PARAMETERS: [&str; 7] = [
+const COMMAND_PARAMETERS: [&str; 8] = [
     "dry_run",
     "Idempotency-Key",
     "If-Match",
     "traceparent",
+    "Phalanx-Metadata",
     "wait",
     "at",
     "delay",

@@ -8,6 +8,7 @@ use bytes::{BufMut, BytesMut};
 use http::Uri;
 use http::header::LINK;
 use http::{HeaderValue, StatusCode};
+use phalanx_actors::metadata::ATTRIBUTE_PREFIX;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, HistoryPage, RecordedEvent, parts};
 use phalanx_base::settings::values::public_url::id_in_url;
@@ -237,6 +238,13 @@ pub(crate) fn put_event(
             out.put_slice(serde_json::Value::from(value).to_string().as_bytes());
         }
     }
+    if let Some(version) = event.module_version {
+        out.put_slice(format!(",\"moduleversion\":\"{version}\"").as_bytes());
+    }
+    for (key, value) in event.metadata.borrowed().iter() {
+        let value = serde_json::Value::from(value);
+        out.put_slice(format!(",\"{ATTRIBUTE_PREFIX}{key}\":{value}").as_bytes());
+    }
     out.put_slice(b",\"data\":");
     out.put_slice(event.data.get().as_bytes());
     out.put_u8(b'}');
@@ -245,6 +253,7 @@ pub(crate) fn put_event(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use phalanx_actors::metadata::MetadataBuf;
     use phalanx_actors::names::Position;
     use serde_json::value::RawValue;
 
@@ -267,10 +276,14 @@ mod tests {
             traceparent: String::new(),
             principal: String::new(),
             occurred_at: None,
+            metadata: MetadataBuf::default(),
+            module_version: None,
         };
         let told = RecordedEvent {
             principal: "Zo\u{eb} \"Z\"".to_owned(),
             occurred_at: "2026-11-20T08:30:00Z".parse().ok(),
+            metadata: MetadataBuf::new([("reason", "a \"b\"")]).unwrap(),
+            module_version: Some(7),
             ..event.clone()
         };
         let rendered = batch("phalanx:", &stream, &[told], false);
@@ -278,6 +291,8 @@ mod tests {
         assert_eq!(json[0]["authid"], "Zo\u{eb} \"Z\"");
         assert_eq!(json[0]["authtype"], "unknown");
         assert_eq!(json[0]["occurredat"], "2026-11-20T08:30:00Z");
+        assert_eq!(json[0]["metareason"], "a \"b\"");
+        assert_eq!(json[0]["moduleversion"], "7");
         // The same sequence number twice: the parts of a split event.
         let rendered = batch("phalanx:", &stream, &[event.clone(), event], false);
         let mut json: serde_json::Value = serde_json::from_slice(&rendered).unwrap();

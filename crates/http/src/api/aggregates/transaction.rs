@@ -48,11 +48,12 @@ use crate::routes::{NodeRole, Permission};
 pub(crate) const NAMED_PATH: &str = "/v1/transactions/{transaction}";
 
 /// The command parameters that also apply to transactions.
-const COMMAND_PARAMETERS: [&str; 4] = [
+const COMMAND_PARAMETERS: [&str; 5] = [
     "Idempotency-Key",
     "Prefer",
     "traceparent",
     "Phalanx-Occurred-At",
+    "Phalanx-Metadata",
 ];
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {

@@ -6,7 +6,7 @@
 mod transactions;
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use axum::extract::State;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -15,8 +15,9 @@ use http::header::IF_MATCH;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::lasting;
 use phalanx_actors::format::variant;
+use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::{InvalidId, StreamName};
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure, Origin};
 use phalanx_auth::Need;
 use phalanx_base::telemetry::activity::is_observed;
 use serde::Deserialize;
@@ -37,6 +38,7 @@ use crate::api::extract::{AppState, JsonText, NoQuery};
 use crate::api::problem_reply::problem_reply;
 use crate::api::timeline;
 use crate::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Return};
+use crate::request::metadata;
 use crate::response::answers::refusal;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -120,6 +122,8 @@ struct Item<'a> {
     if_match: Option<Value>,
     #[serde(default)]
     occurred_at: Option<String>,
+    #[serde(default)]
+    metadata: Option<BTreeMap<String, String>>,
 }
 
 struct ItemResult {
@@ -213,6 +217,7 @@ fn refuse_item_headers(headers: &HeaderMap) -> Result<(), Problem> {
         ("If-Match", "if_match"),
         ("If-None-Match", "if_match"),
         ("Phalanx-Occurred-At", "occurred_at"),
+        (metadata::NAME, "metadata"),
     ];
     match fields
         .into_iter()
@@ -318,6 +323,7 @@ impl<'a> Run<'a> {
         key: Option<&str>,
         if_match: Option<&str>,
         occurred_at: Option<&str>,
+        pairs: Option<&BTreeMap<String, String>>,
     ) -> Result<CommandHeaders, Problem> {
         let fields: [(HeaderName, &'static str, Option<&str>); 3] = [
             (IDEMPOTENCY_KEY, "Idempotency-Key", key),
@@ -333,7 +339,12 @@ impl<'a> Run<'a> {
         }
         let origin = self.headers.origin.as_deref();
         let principal = origin.and_then(|origin| origin.principal.clone());
-        CommandHeaders::read(&map, principal, timeline::accepts(self.app))
+        let mut read = CommandHeaders::read(&map, principal, timeline::accepts(self.app))?;
+        if let Some(pairs) = pairs {
+            let checked = MetadataBuf::new(pairs).map_err(metadata::refusal)?;
+            Origin::add_metadata(&mut read.origin, checked);
+        }
+        Ok(read)
     }
 
     async fn in_order(&self, items: &[Item<'_>], indices: Vec<usize>) -> Vec<(usize, ItemResult)> {
@@ -395,6 +406,7 @@ impl<'a> Run<'a> {
             item.idempotency_key.as_deref(),
             item.entity_tags().as_deref(),
             item.occurred_at.as_deref(),
+            item.metadata.as_ref(),
         )?;
         if self.is_lasting && !own.condition.others.is_empty() {
             // Several entity tags are tried one after another. With a lasting key, the first mismatch would be stored

@@ -13,6 +13,7 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::variant;
+use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin};
 use phalanx_auth::Need;
@@ -122,6 +123,7 @@ pub(crate) async fn create(
     let limit = app.limits.request_timeout();
     let id = tokio::time::timeout(limit, Box::pin(key::schedule_id(app, &target, &request))).await;
     let id = id.map_err(|_| timed_out(false, limit))??;
+    let metadata = MetadataBuf::from(request.metadata());
     let origin = request.origin.as_deref();
     let command = ScheduledCommand {
         target,
@@ -137,6 +139,7 @@ pub(crate) async fn create(
     let sender = Sender {
         principal: command.principal.clone(),
         traceparent: request.traceparent,
+        metadata,
     };
     let stream = stream_of(&id)?;
     let command = match authority {
@@ -234,6 +237,7 @@ async fn cancel(
     let (stream, mut state) = permitted(&app, &parts, &id).await?;
     let sender = Sender {
         principal: app.callers.principal(&parts)?,
+        metadata: MetadataBuf::default(),
         traceparent: None,
     };
     match send(&app, &stream, &ScheduleCommand::Cancel {}, sender).await? {
@@ -324,6 +328,8 @@ async fn read(app: &App, stream: &StreamName) -> Result<ScheduleState, Problem> 
 struct Sender {
     principal: Option<String>,
     traceparent: Option<Box<str>>,
+    /// The schedule's effects take it to the target.
+    metadata: MetadataBuf,
 }
 
 async fn send(
@@ -340,6 +346,7 @@ async fn send(
         origin: Origin::said(sender.principal, None),
         ..CommandRequest::new(name, fields.get().to_owned())
     };
+    let command = command.with_metadata(sender.metadata);
     let limit = app.limits.request_timeout();
     let sent = app
         .router

@@ -312,7 +312,7 @@ impl<'a> Run<'a> {
         retryable: Vec<String>,
     ) -> Result<Answer, Box<Problem>> {
         let request = self.request(event, &sent.command, Some(sent.key.clone()));
-        let mut request = request.lasting(None, None);
+        let mut request = (request.with_metadata(sent.metadata.clone())).lasting(None, None);
         request.is_internal = sent.command.transaction().is_some()
             || (!self.inbox.is_typed() && !is_public(self.app, &sent.target, &sent.command.name));
         let request = request.mapped(retryable, Some(sent.event_checksum));

@@ -1,4 +1,4 @@
-//! `GET /v1/events/search`: past events by type, time and correlation id, newest first.
+//! `GET /v1/events/search`: past events by type, time, correlation id and sender, newest first.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use serde_json::value::RawValue;
 use super::events::check_events;
 use super::scan::{self, Progress, Scan, Scope};
 use super::selection::{self, Selection};
+use super::senders::{self, SenderFilter};
 use crate::api::aggregates::history::put_event;
 use crate::api::app::App;
 use crate::api::extract::AppState;
@@ -45,7 +46,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details(
                 "Each request scans the logs backwards for about a second, so a page may be empty. The search is \
                  complete only when `next_cursor` is null. The caller also needs the `events:` permission for the \
-                 searched aggregate type, or for all types if none is given.",
+                 searched aggregate type, or for all types if none is given. `metadata[KEY]=VALUE` finds only events \
+                 whose command had that metadata.",
             )
             .parameters([
                 selection::parameter(),
@@ -61,6 +63,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                     string(),
                 ),
             ])
+            .parameters(senders::parameters())
             .parameters(scan::parameters())
             .reply_schema(200, "A page of events, newest first.", page)
             .problems(&[400, 409, 503]),
@@ -101,6 +104,7 @@ async fn search(State(app): AppState, head: request::Parts) -> Answered {
     ];
     let parameters = head.uri.query().unwrap_or_default();
     let (selection, parameters) = Selection::take(parameters, app.router.shards())?;
+    let (sender, parameters) = SenderFilter::take(&parameters)?;
     let [kind, name, correlation, since, until, limit, cursor, near] =
         query::parse(Some(&parameters), names)?;
     let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
@@ -120,6 +124,7 @@ async fn search(State(app): AppState, head: request::Parts) -> Answered {
     let matches = |event: &RecordedEvent| {
         name.is_none_or(|it| it == &*event.event_type)
             && correlation.is_none_or(|it| it == event.correlation_id.as_str())
+            && sender.matches(event)
     };
     let wanted = |shard: ShardId, record: &Record| {
         scope.contains(record)

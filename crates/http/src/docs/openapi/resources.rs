@@ -225,6 +225,7 @@ fn add_effects(components: &mut Components) {
         "paused": {"type": "boolean"},
     });
     components.add("EffectPage", object(&["effects", "next_cursor"], page));
+    let metadata = json!({"type": "object", "additionalProperties": string(), "description": "As `Phalanx-Metadata`."});
     let item = json!({
         "aggregate_type": string(),
         "aggregate_id": string(),
@@ -233,6 +234,7 @@ fn add_effects(components: &mut Components) {
         "idempotency_key": string(),
         "if_match": {"type": ["integer", "string"], "description": "A sequence number, or a value in the syntax of `If-Match`."},
         "occurred_at": string(),
+        "metadata": metadata,
     });
     components.add(
         "BatchCommand",
@@ -243,6 +245,7 @@ fn add_effects(components: &mut Components) {
         "body": any_object(),
         "idempotency_key": string(),
         "occurred_at": string(),
+        "metadata": metadata,
     });
     components.add("BatchTransaction", object(&["name", "body"], item));
     let result =

@@ -220,6 +220,7 @@ pub(crate) fn cloud_event() -> Value {
     let text = json!({"type": "string"});
     json!({
         "type": "object",
+        "description": "Each key of the command's metadata is a further attribute: `meta` and the key, as in `metareason`.",
         "required": ["specversion", "id", "source", "type", "time", "sequence", "position", "data"],
         "properties": {
             "specversion": {"const": "1.0"},
@@ -247,6 +248,8 @@ pub(crate) fn cloud_event() -> Value {
             "authid": {"type": "string", "description": "The principal who sent the command."},
             "occurredat": {"type": "string", "format": "date-time", "description": "The business \
                 time, from the header Phalanx-Occurred-At."},
+            "moduleversion": {"type": "string", "description": "The version of the module that decided the event. \
+                Absent for a Rust type and for an imported event."},
             "data": reference("AnyObject"),
         },
     })
