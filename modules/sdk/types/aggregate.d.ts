@@ -13,7 +13,15 @@ export interface Context {
   readonly principal: string | null;
   /** When the command happened, if its sender specified that. For a cron timer's command, when it was due. */
   readonly occurredAt: number | null;
+  /** An effect's command has that of the event that set it off, unless another module sent it. */
+  readonly metadata: Metadata;
 }
+
+/**
+ * What the sender of a command said about it, such as `{reason: "refund"}`. Nothing has verified that text. A context or
+ * a `meta` that is spread or serialized leaves it out.
+ */
+export type Metadata = Readonly<Record<string, string | undefined>>;
 
 /** Secure random values, available in the context of `decide`. */
 export interface Random {

@@ -7,7 +7,7 @@ import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefini
 import type { AllColumns, OptionOf, PrivateTables, Publication, Sources, StateSource, TablesOf, View, WrittenView } from "./readers.js";
 import type { Input, Outputs } from "./schema.js";
 
-export type { Aggregate, Caller, CommandOf, Context, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
+export type { Aggregate, Caller, CommandOf, Context, Effect, EventOf, EventsOf, Metadata, Random, Send, StateOf } from "./aggregate.js";
 export type { Call, CallRequest, CallResponse, CallResult } from "./calls.js";
 export type { CloudEvent, SourceRecord, Transact, Transaction, TransactionContext } from "./senders.js";
 export type { Column, ForeignEvents, ManyRows, Meta, Row } from "./readers.js";

@@ -111,7 +111,7 @@ type InNamed<Effect, Kind extends string, Bodies, Name = Literal<Get<Effect, Kin
 
 type EffectKey =
   | "timer" | "cancel" | "send" | "claim" | "release" | "erase" | "eraseAt" | "call" | "transaction"
-  | "at" | "cron" | "zone" | "id" | "command" | "body" | "value" | "done" | "rejected" | "retryable";
+  | "at" | "cron" | "zone" | "id" | "command" | "body" | "value" | "done" | "rejected" | "retryable" | "metadata";
 
 /** Also for what an inbox or a transaction sends. `Own` is the type that gets timers and replies. */
 type InEffect<Effect, To, Own extends string = never> = Effect extends unknown

@@ -1,6 +1,6 @@
 // Views and publications, which read the events of aggregates.
 
-import type { EventsOf, StateOf } from "./aggregate.js";
+import type { EventsOf, Metadata, StateOf } from "./aggregate.js";
 import type { FieldsSchema, Frozen, Inputs, Json, Merged, OneEvent, Returns } from "./schema.js";
 
 /**
@@ -27,6 +27,8 @@ export interface Meta {
   readonly time: number;
   readonly principal: string | null;
   readonly occurredAt: number | null;
+  /** That of the event's command. Empty for an erasure, and for a type of another module. */
+  readonly metadata: Metadata;
 }
 
 interface ColumnValues {

@@ -1,6 +1,6 @@
 // Inboxes and transactions, which turn a request into commands for aggregates.
 
-import type { AnyBody, Context, OneCommand, Random, Rejection, SentTransaction, StateOf, TypesOf } from "./aggregate.js";
+import type { AnyBody, Context, Metadata, OneCommand, Random, Rejection, SentTransaction, StateOf, TypesOf } from "./aggregate.js";
 import type { ForeignEvents } from "./readers.js";
 import type { Fields, FieldsSchema, Literals, Output, Returns } from "./schema.js";
 
@@ -46,6 +46,11 @@ interface ExactParser {
 /** The request's headers, keyed by lower-case name. Headers with credentials or signatures are left out. */
 type Headers = Readonly<Record<string, string>>;
 
+interface Annotated {
+  /** Stored with the events. If it breaks a limit, the incoming event is refused. */
+  metadata?: Metadata;
+}
+
 interface Retryable {
   /**
    * The rejections that only mean "too early", and make the sender repeat the event; `[]` makes all final. An inbox must
@@ -54,7 +59,7 @@ interface Retryable {
   retryable?: readonly string[];
 }
 
-type Mapped<Aggregates> = Retryable & ((Sent<Aggregates> & { id: string | number }) | (SentTransaction & { send?: never; id?: never }));
+type Mapped<Aggregates> = Annotated & Retryable & ((Sent<Aggregates> & { id: string | number }) | (SentTransaction & { send?: never; id?: never }));
 
 export interface Inbox<Aggregates> {
   description?: string;
@@ -84,7 +89,7 @@ export interface Participant<Aggregates> {
   id: string;
 }
 
-export interface TransactionContext extends Pick<Context, "now" | "principal" | "occurredAt"> {
+export interface TransactionContext extends Pick<Context, "now" | "principal" | "occurredAt" | "metadata"> {
   /** The number of events of each participant: 0 if it does not exist. */
   readonly sequences: readonly number[];
 }

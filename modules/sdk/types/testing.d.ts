@@ -34,7 +34,7 @@ export interface Given<T extends AggregateTypes> {
 export type Identity = Partial<Omit<Caller, "id">>;
 
 /** The context in which a test runs a command. `now` defaults to 0, and `principal` and `occurredAt` to `null`. */
-export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurredAt">> & FixedRandom;
+export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurredAt" | "metadata">> & FixedRandom;
 
 /** Fixed results for `context.uuid()` and `context.randomHex()`. Omitted ones stay random. */
 export interface FixedRandom {
@@ -73,7 +73,7 @@ export interface Reader<From> {
 }
 
 /** The metadata of a test's stored events. `time` defaults to 0, and `principal` and `occurredAt` to `null`. */
-export type Recorded = Partial<Pick<Meta, "time" | "principal" | "occurredAt">> & { state?: unknown };
+export type Recorded = Partial<Pick<Meta, "time" | "principal" | "occurredAt" | "metadata">> & { state?: unknown };
 
 export interface ViewTest<From, Cs, Tables = {}> extends Reader<From> {
   /** The view's rows, sorted by key and including hidden columns. */

@@ -26,8 +26,8 @@ interface TestRecord {
 
 /** Epoch milliseconds, or RFC 3339 text. */
 export type Time = number | string | Date;
-/** Who sends a request, and when it occurred. Both default to `null`. The request's effects run as the same principal. */
-export type Sender = Partial<Pick<Context, "principal" | "occurredAt">>;
+/** Who sends a request, and when it occurred. Both default to `null`. The request's effects run as the same principal, with its metadata. */
+export type Sender = Partial<Pick<Context, "principal" | "occurredAt" | "metadata">>;
 
 /** A request's outcome. If the request was refused and the test does not check that, the world's next call throws. */
 export interface Answer<Event, Rejections> {

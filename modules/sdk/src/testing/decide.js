@@ -3,6 +3,7 @@
 import { doubtfulTimeMessage } from "../../runtime/effects.js";
 import { ContractError, sealObject } from "../../runtime/json.js";
 import { checkEffects } from "./effects.js";
+import { checkedMetadata } from "./metadata.js";
 
 /** @typedef {import("./module.js").LoadedModule} LoadedModule */
 /** @typedef {import("./answer.js").Reply} Reply */
@@ -33,7 +34,7 @@ export function decide(module, stream, command, body, circumstances, trims = fal
   if (!reply.events) return { after: stream, reply };
   for (const event of reply.events) module.conform(aggregate, "events", event.type, event.data);
   checkEffects(module, stream.type, reply.effects);
-  const later = { ...context, now: context.now + CLOCK_SHIFT_MS };
+  const later = { ...context, metadata: context.metadata, now: context.now + CLOCK_SHIFT_MS };
   checkTimeUnit(stream.type, reply.effects, () => module.run((runner) => runner.decide(stream.type, stream.state, command, asSent(body, command), later, trims)));
   // A node replays these events on other members, and quarantines the aggregate if the states differ.
   const replayed = module.run((runner) => runner.fold(stream.type, stream.state, reply.events, false));
@@ -96,6 +97,6 @@ export function asSent(body, name) {
  * @param {Stream} stream
  * @param {Circumstances} circumstances
  */
-function contextOf({ id, sequence }, { now = 0, principal = null, occurredAt = null } = {}) {
-  return { id, sequence, now, principal, occurredAt };
+function contextOf({ id, sequence }, { now = 0, principal = null, occurredAt = null, metadata } = {}) {
+  return { id, sequence, now, principal, occurredAt, metadata: checkedMetadata(metadata) };
 }

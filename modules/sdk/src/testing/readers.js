@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
 import { splitAddress } from "../../runtime/rows.js";
 import { expectedEvents } from "./answer.js";
+import { checkedMetadata } from "./metadata.js";
 import { Table, checkLinks } from "./table.js";
 
 /** @typedef {import("./module.js").LoadedModule} LoadedModule */
@@ -90,7 +91,9 @@ class ReaderTest {
       const stream = streams.get(`${type}/${id}`) ?? { sequence: 0, state: folds ? module.initial(type) : null };
       streams.set(`${type}/${id}`, stream);
       const { time = 0, principal = null, occurredAt = null } = recorded;
-      const meta = { id, sequence: ++stream.sequence, time, principal, occurredAt };
+      // Metadata stays within its module, and an erasure shows none.
+      const metadata = stored && module.has(type) ? checkedMetadata(recorded.metadata) : undefined;
+      const meta = { id, sequence: ++stream.sequence, time, principal, occurredAt, metadata };
       if (!stored) {
         if (source?.handlesErasure || (source && reader.isScoped)) yield { type, event: null, meta, state: null };
         continue;

@@ -10,10 +10,11 @@ import { nextTime } from "../cron.js";
 /** @typedef {import("./journal.js").Target} Target */
 /**
  * The circumstances in which a command runs. `depth` is the length of the chain of effects that led to it. If a timer
- * sent the command, `due` is the time at which that timer was due.
- * @typedef {{now: number, principal: string | null, occurredAt: number | null, depth: number, due?: number}} Cause
+ * sent the command, `due` is the time at which that timer was due. If any effect sent it, `source` is its aggregate.
+ * @typedef {{now: number, principal: string | null, occurredAt: number | null, metadata?: Metadata, source?: Target, depth: number, due?: number}} Cause
  */
-/** @typedef {{source: Target, action: Record<string, any>, principal: string | null, depth: number, due?: number}} Pending */
+/** @typedef {{source: Target, action: Record<string, any>, principal: string | null, metadata?: Metadata, depth: number, due?: number}} Pending */
+/** @typedef {import("../../../runtime/metadata.js").Metadata} Metadata */
 
 /** The default of `effects.max_depth`. */
 const MAX_DEPTH = 100;
@@ -47,7 +48,7 @@ export class Agenda {
    */
   add({ type, id }, effects, cause) {
     for (const { action } of effects) {
-      const pending = { source: { type, id }, action, principal: cause.principal, depth: cause.depth + 1 };
+      const pending = { source: { type, id }, action, principal: cause.principal, metadata: cause.metadata, depth: cause.depth + 1 };
       const timer = action.timer ?? action.cancel ?? action.eraseAt;
       if (!timer) {
         this.#queue.push(pending);
@@ -58,7 +59,7 @@ export class Agenda {
       }
       const continued = timer.cron && this.#timers.find((it) => isSameSchedule(it, pending));
       if (continued) {
-        Object.assign(continued, { action, principal: cause.principal });
+        Object.assign(continued, { action, principal: cause.principal, metadata: cause.metadata });
         continue;
       }
       this.cancelTimers(pending.source, (name) => name === timer.name);

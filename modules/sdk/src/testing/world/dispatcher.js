@@ -41,8 +41,8 @@ export class Dispatcher {
    * @param {number} now
    */
   deliver(pending, now) {
-    const { source, action, principal, depth, due } = pending;
-    const cause = { now, principal, occurredAt: action.timer?.cron ? (due ?? null) : null, depth, due };
+    const { source, action, principal, metadata, depth, due } = pending;
+    const cause = { now, principal, occurredAt: action.timer?.cron ? (due ?? null) : null, metadata, source, depth, due };
     const { output, rejection } = this.#apply(pending, cause);
     const [{ done, rejected }] = Object.values(action);
     const reply = rejection === undefined ? done : rejected;

@@ -117,7 +117,7 @@ export class Inboxes {
       const stop = (isInOrder ? results : earlier).at(-1)?.reply;
       if (stop === REMAPPED || stop?.invalid || [RETRYABLE, CROSS_PARTITION, CONFLICT].includes(stop?.rejection?.code)) continue;
       const key = JSON.stringify([name, event?.source, event?.id ?? mapped.id, target, earlier.length]);
-      results.push({ target, reply: this.#once(key, sent, mapped.data, { ...cause, occurredAt }) });
+      results.push({ target, reply: this.#once(key, sent, mapped.data, { ...cause, occurredAt, metadata: sent.metadata }) });
     }
     const replies = results.map(({ reply }) => reply);
     const refused = replies.find((it) => it.rejection?.code === RETRYABLE) ?? replies.find((it) => !it.events);

@@ -58,6 +58,16 @@ export class Journal {
   }
 
   /**
+   * What a module gets of a cause. An effect takes metadata only to its own module.
+   * @param {import("../module.js").LoadedModule} module
+   * @param {Cause} cause
+   * @returns {Cause}
+   */
+  causeFor(module, cause) {
+    return cause.source && this.#module(cause.source.type) !== module ? { ...cause, metadata: undefined } : cause;
+  }
+
+  /**
    * Decides commands in order, and commits all of them or none.
    * @param {Send[]} commands
    * @param {Cause} cause
@@ -70,14 +80,15 @@ export class Journal {
     for (const sent of commands) {
       if (this.isErased(sent)) return ERASED;
       const before = decisions.findLast(({ after }) => nameOf(after) === nameOf(sent))?.after ?? this.stream(sent);
-      const decision = decide(this.#module(sent.type), before, sent.command.name, JSON.parse(sent.command.body), { ...cause, ...this.random }, trims);
+      const module = this.#module(sent.type);
+      const decision = decide(module, before, sent.command.name, JSON.parse(sent.command.body), { ...this.causeFor(module, cause), ...this.random }, trims);
       if (!decision.reply.events) return decision.reply;
       this.#checkEffects(sent.type, decision.reply.effects);
       decisions.push(decision);
     }
     const unique = this.#unique.take(decisions);
     if (unique !== undefined) return rejected(VALUE_TAKEN, `this value of \`${unique}\` is taken`, { unique });
-    for (const { after, reply } of decisions) this.#commit(after, reply, cause);
+    for (const { after, reply } of decisions) this.#commit(after, reply, this.causeFor(this.#module(after.type), cause));
     return { events: decisions.flatMap(({ reply }) => reply.events) };
   }
 
@@ -90,15 +101,16 @@ export class Journal {
     if (this.isErased(target)) return { events: [] };
     const [module, stream] = [this.#module(target.type), this.stream(target)];
     if (stream.sequence === 0) return rejected("aggregate-not-found", "the aggregate has no events");
-    const reply = module.aggregate(target.type).isErasable ? erase(module, stream, cause) : { refusal: "the type has no `erase`" };
+    const own = this.causeFor(module, cause);
+    const reply = module.aggregate(target.type).isErasable ? erase(module, stream, own) : { refusal: "the type has no `erase`" };
     if ("refusal" in reply) return rejected("erasure-refused", reply.refusal);
     this.#checkEffects(target.type, reply.effects);
     this.#streams.delete(nameOf(target));
     this.#erased.add(nameOf(target));
     this.#unique.release(target);
-    this.#record(stream, null, cause);
+    this.#record(stream, null, own);
     this.#agenda.cancelTimers(target);
-    this.#agenda.add(target, reply.effects, cause);
+    this.#agenda.add(target, reply.effects, own);
     return { events: [] };
   }
 
@@ -131,8 +143,8 @@ export class Journal {
    * @param {import("../answer.js").Event | null} stored
    * @param {Cause} cause
    */
-  #record({ type, id, state }, stored, { now, principal, occurredAt }) {
-    this.entries.push({ type, id, stored, recorded: { time: now, principal, occurredAt, state } });
+  #record({ type, id, state }, stored, { now, principal, occurredAt, metadata }) {
+    this.entries.push({ type, id, stored, recorded: { time: now, principal, occurredAt, metadata, state } });
   }
 
   /** @param {string} type */

@@ -57,8 +57,9 @@ export class Transactions {
     }
     if (streams.some((it) => this.#journal.isErased(it))) return ERASED;
 
-    const { now, principal, occurredAt } = cause;
-    const context = { now, principal, occurredAt, sequences: streams.map((it) => it.sequence) };
+    const own = this.#journal.causeFor(module, cause);
+    const { now, principal, occurredAt, metadata } = own;
+    const context = { now, principal, occurredAt, metadata, sequences: streams.map((it) => it.sequence) };
     const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context, trims), this.#journal.random);
     if (reply.rejection) module.conform(module.described("transactions", name), "rejections", reply.rejection.code, reply.rejection.fields);
     if (!reply.commands) return reply;
@@ -67,6 +68,6 @@ export class Transactions {
       if (names.includes(nameOf(sent))) continue;
       throw new ContractError(`the transaction ${name} sends \`${sent.command.name}\` to ${nameOf(sent)}, which is not one of its \`participants\``);
     }
-    return this.#journal.run(reply.commands, cause, !module.isCurrent);
+    return this.#journal.run(reply.commands, own, !module.isCurrent);
   }
 }

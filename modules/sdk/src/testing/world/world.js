@@ -3,6 +3,7 @@
 import { ContractError } from "../../../runtime/json.js";
 import { Answer } from "../answer.js";
 import { asSent } from "../decide.js";
+import { checkedMetadata } from "../metadata.js";
 import { PublicationTest, ViewTest } from "../readers.js";
 import { Agenda } from "./agenda.js";
 import { Dispatcher } from "./dispatcher.js";
@@ -204,9 +205,9 @@ export class World {
    * @param {Sender} sender
    * @param {(cause: import("./agenda.js").Cause) => import("../answer.js").Reply} handle
    */
-  #request(subject, { principal = null, occurredAt = null }, handle) {
+  #request(subject, { principal = null, occurredAt = null, metadata }, handle) {
     this.#last?.checkExpected();
-    const reply = handle({ now: this.now, principal, occurredAt, depth: 0 });
+    const reply = handle({ now: this.now, principal, occurredAt, metadata: checkedMetadata(metadata), depth: 0 });
     // Deliver the request's effects, unless an endpoint handler sent it: then `advanceTo` is already running, and will
     // deliver them.
     if (!this.#isRunning) this.advance(0);
