@@ -46,6 +46,22 @@ class Transactions(unittest.TestCase):
         self.assertEqual(sent[1:], [sent[0][2:4]] * 2)
         self.assertTrue(results[2].replayed)
 
+    def test_metadata_is_a_field_of_an_item_and_otherwise_a_header(self):
+        sent = []
+
+        def answer(request):
+            sent.append((request.headers.get("Phalanx-Metadata"), json.loads(request.content)))
+            is_batch = request.url.path == "/v1/commands"
+            return httpx.Response(200, json={"results": [COMMITTED]} if is_batch else COMMITTED["body"])
+
+        db, metadata = client(answer, 0), {"reason": "a,b=c; é/"}
+        db.transaction("Move", metadata=metadata)
+        db.batch_transactions([Transaction("Move", metadata=metadata)])
+        self.assertEqual([header for header, _ in sent], ["reason=a%2Cb%3Dc%3B%20%C3%A9%2F", None])
+        self.assertEqual(sent[1][1]["transactions"][0]["metadata"], metadata)
+        with self.assertRaises(TypeError):
+            db.batch_transactions([Transaction("Move", metadata={"reason": 7})])
+
     def test_a_lost_reply_leaves_the_outcomes_unknown(self):
         def lose(_):
             raise httpx.ReadError("reset")

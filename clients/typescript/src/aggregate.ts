@@ -39,7 +39,7 @@ export interface SendOptions extends WriteOptions {
   eventData?: boolean | undefined;
 }
 
-export type ScheduleOptions = Pick<SendOptions, "key" | "resend" | "ordered" | "ifMatch" | "occurredAt" | "signal"> & ({ at: Date | string } | { delayMs: number });
+export type ScheduleOptions = Pick<SendOptions, "key" | "resend" | "ordered" | "ifMatch" | "occurredAt" | "metadata" | "signal"> & ({ at: Date | string } | { delayMs: number });
 
 export interface ReadOptions extends CallOptions {
   /**

@@ -3,6 +3,7 @@
 import { NotAppliedError, PhalanxError, type Problem, type UnknownOutcomeError, problemError } from "./errors.js";
 import { stringify } from "./json.js";
 import { ANY_SHARD } from "./leaders.js";
+import { type Metadata, metadataOf } from "./metadata.js";
 import type { Turn } from "./order.js";
 import type { Condition, Expected, Session } from "./session.js";
 import { Call, type CallSettings, type Transport } from "./transport.js";
@@ -22,6 +23,7 @@ export interface ItemOptions {
   key?: string | undefined;
   ifMatch?: Condition | undefined;
   occurredAt?: Date | string | undefined;
+  metadata?: Metadata | undefined;
 }
 
 /** Per-transaction options in a batch. */
@@ -36,6 +38,7 @@ export interface Item {
   key: string;
   expected?: Expected | undefined;
   occurredAt?: string | undefined;
+  metadata?: Metadata | undefined;
 }
 
 export interface BatchSettings extends CallSettings {
@@ -81,7 +84,7 @@ export function itemOf(session: Session, given: Command & ItemOptions, isResend 
     throw new TypeError("type, id and command must be strings, and occurredAt a string or a Date");
   }
   const expected = ifMatch === undefined ? undefined : session.expect(`${type}/${id}`, ifMatch);
-  return { type, id, command, body: bodyOf(body), key: keyOf(key, isResend), expected, occurredAt: time };
+  return { type, id, command, body: bodyOf(body), key: keyOf(key, isResend), expected, occurredAt: time, metadata: metadataOf(given.metadata) };
 }
 
 export function itemText(item: Item): string {
@@ -92,6 +95,7 @@ export function itemText(item: Item): string {
     idempotency_key: item.key,
     if_match: item.expected?.sequenceNumber,
     occurred_at: item.occurredAt,
+    metadata: item.metadata,
   });
   return `${head.slice(0, -1)},"body":${item.body}}`;
 }
@@ -106,12 +110,12 @@ export function sendTransactions<R>(
   transactions: readonly (NamedTransaction & TransactionItemOptions)[],
   settings: BatchSettings,
 ): Promise<BatchResult<R, TransactionReply>[]> {
-  const entries = transactions.map(({ name, body, key: given, occurredAt }) => {
+  const entries = transactions.map(({ name, body, key: given, occurredAt, metadata }) => {
     const [key, time] = [keyOf(given, settings.resend), timestamp(occurredAt)];
     if (![name, time ?? ""].every((text) => typeof text === "string")) {
       throw new TypeError("name must be a string, and occurredAt a string or a Date");
     }
-    const head = stringify({ name, idempotency_key: key, occurred_at: time });
+    const head = stringify({ name, idempotency_key: key, occurred_at: time, metadata: metadataOf(metadata) });
     return { key, text: `${head.slice(0, -1)},"body":${bodyOf(body)}}` };
   });
   return send(transport, "transactions", entries, settings, (body, timeline) => noteTransaction(transport.session, body, timeline));

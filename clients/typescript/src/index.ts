@@ -5,6 +5,7 @@ export type { BatchOptions, Client, EventsOptions, TransactionItem, TransactionR
 export { NotAppliedError, PhalanxError, UnknownOutcomeError } from "./errors.js";
 export type { Problem } from "./errors.js";
 export type { LiveGroups, LiveGroupsSnapshot, LiveQuery, LiveSnapshot, Page } from "./live/query.js";
+export type { Metadata } from "./metadata.js";
 export type { CallOptions, ClientOptions, TokenSource } from "./options.js";
 export type { Queue, QueueEntry, QueueOptions } from "./queue/queue.js";
 export type { CsvQuery, Group, GroupKey, GroupQuery, Groups, Having, Measure, Walk, WalkQuery, Where } from "./views/reports.js";

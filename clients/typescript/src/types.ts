@@ -75,7 +75,11 @@ export interface CloudEvent {
    */
   previoussequence?: string;
   position: string;
+  /** The version of the module that decided the event. */
+  moduleversion?: string;
   data: Fields;
+  /** In a history or a stream, each key of the command's metadata. */
+  [attribute: `meta${string}`]: string | undefined;
   [attribute: string]: unknown;
 }
 

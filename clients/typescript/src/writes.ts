@@ -3,6 +3,7 @@
 import { NotAppliedError, PhalanxError, type Problem, UnknownOutcomeError } from "./errors.js";
 import { randomId, stringify } from "./json.js";
 import { shardKeyOf } from "./leaders.js";
+import { type Metadata, metadataHeader } from "./metadata.js";
 import type { CallOptions } from "./options.js";
 import type { Outgoing } from "./pending.js";
 import type { Session, Version } from "./session.js";
@@ -26,6 +27,8 @@ export interface WriteOptions extends CallOptions {
   ordered?: boolean | undefined;
   /** The command's business time. */
   occurredAt?: Date | string | undefined;
+  /** Stored with the events. A retry with other metadata keeps the first. */
+  metadata?: Metadata | undefined;
   /** Waits up to this long for the command's effects. If the result is `settled`, view reads reflect all of them. */
   waitMs?: number | undefined;
   /** Runs the command's rules and returns the result, but stores nothing. */
@@ -119,7 +122,7 @@ export async function write<T extends object, R>(
   const occurredAt = timestamp(options.occurredAt);
   if (occurredAt !== undefined && !/^[!-~]+$/.test(occurredAt)) throw new TypeError("occurredAt takes a Date or an RFC 3339 time");
   const path = withQuery(request.path, { ...request.query, wait: duration(waitMs), dry_run: dryRun || undefined });
-  const headers = { ...request.headers, "Idempotency-Key": key, "Phalanx-Occurred-At": occurredAt };
+  const headers = { ...request.headers, "Idempotency-Key": key, "Phalanx-Occurred-At": occurredAt, "Phalanx-Metadata": metadataHeader(options.metadata) };
 
   const call = new Call(transport, { signal, isWrite: true });
   const ordered = request.series || (options.ordered ?? transport.settings.ordered) ? request.aggregates : [];

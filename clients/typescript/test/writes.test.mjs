@@ -67,3 +67,19 @@ test("a value whose content JSON would lose is refused on every path", async () 
   const fit = { money: new Money(), at: new Date(), url: new URL("http://127.0.0.1"), bare: Object.create(null), none: undefined };
   assert((await db.aggregate("account", "a").send("Deposit", fit)).ok);
 });
+
+test("metadata is a percent-encoded header, and a field of a batch's item", async () => {
+  const requests = [];
+  const db = fakeClient(({ pathname }, { headers, body }) => {
+    requests.push({ header: headers.get("Phalanx-Metadata"), item: JSON.parse(body).commands?.[0] });
+    return Response.json(pathname === "/v1/commands" ? { results: [{ status: 200, body: STORED, replayed: false }] } : STORED);
+  });
+  const [account, metadata] = [db.aggregate("account", "a"), { reason: "a,b=c; é", device: undefined, "x=1,y": "" }];
+  await account.send("Deposit", {}, { metadata });
+  await account.send("Deposit", {}, { metadata: {} });
+  await db.batch([{ type: "account", id: "a", command: "Deposit", metadata }]);
+  assert.deepEqual(requests.map(({ header }) => header), ["reason=a%2Cb%3Dc%3B%20%C3%A9,x%3D1%2Cy=", null, null]);
+  assert.deepEqual(requests[2].item.metadata, { reason: "a,b=c; é", "x=1,y": "" });
+  for (const reason of [7, "\ud800"]) await assert.rejects(db.batch([{ type: "account", id: "a", command: "Deposit", metadata: { reason } }]), TypeError);
+  assert.equal(requests.length, 3);
+});

@@ -1,7 +1,7 @@
 """The asyncio interface. The blocking interface runs these same classes over blocking I/O."""
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from types import EllipsisType
@@ -140,18 +140,19 @@ class AsyncClient:
         resend: bool = False,
         wait: float | None = None,
         occurred_at: datetime | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> Committed | Rejected:
         """Runs a named transaction with its `body`, or a list of up to 100 items. Raises as `send` does."""
         items: list[Command | Condition] = []
         if isinstance(name_or_items, str):
             path = f"/v1/transactions/{segment(name_or_items)}"
-            request = _commands.keyed_request(path, body, key, resend, wait, occurred_at)
+            request = _commands.keyed_request(path, body, key, resend, wait, occurred_at, metadata)
         elif body is not None:
             raise ValueError("only a named transaction takes a body")
         else:
             items = list(name_or_items)
             listed = _commands.transaction_body(items)
-            request = _commands.keyed_request("/v1/transactions", listed, key, resend, wait, occurred_at)
+            request = _commands.keyed_request("/v1/transactions", listed, key, resend, wait, occurred_at, metadata)
             request = replace(request, timelines=_commands.timelines_of(item.if_match for item in items))
         aggregates = [(item.aggregate_type, id_of(item.aggregate_id)) for item in items]
         return await _commands.send_transaction(self._cluster, self._positions, aggregates, request, resend)
@@ -218,6 +219,7 @@ class AsyncAggregate:
         if_match: int | str | None = None,
         wait: float | None = None,
         occurred_at: datetime | None = None,
+        metadata: Mapping[str, str] | None = None,
         state: bool = False,
         event_data: bool = False,
     ) -> Accepted | Rejected:
@@ -234,7 +236,7 @@ class AsyncAggregate:
         After a cancellation or `KeyboardInterrupt`, pass the exception to `unknown_outcome`.
         """
         path = f"{self._path}/commands/{segment(command)}"
-        request = _commands.keyed_request(path, body, key, resend, wait, occurred_at)
+        request = _commands.keyed_request(path, body, key, resend, wait, occurred_at, metadata)
         if if_match is not None:
             number = condition(if_match)
             request.headers.update({"If-Match": f'"{number:d}"'} if number else {"If-None-Match": "*"})

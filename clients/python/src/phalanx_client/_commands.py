@@ -6,11 +6,12 @@ chose the key, so is a transient failure, because another process may have store
 
 import re
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
+from urllib.parse import quote
 
 from ._errors import NotAppliedError, UnknownOutcomeError, mark_unknown
 from ._http import Call, Cluster, Failure, Reply, Request, duration, failure_of, log
@@ -74,13 +75,28 @@ def item_of(item: Command | Condition) -> dict[str, object]:
     return members
 
 
+def _encoded(metadata: Mapping[str, str]) -> str:
+    """The value of `Phalanx-Metadata`. The node checks its limits."""
+    if not all(isinstance(text, str) for pair in metadata.items() for text in pair):
+        raise TypeError("metadata takes strings as keys and values")
+    return ",".join(f"{quote(key, safe='')}={quote(value, safe='')}" for key, value in metadata.items())
+
+
 def keyed_request(
-    path: str, body: object, key: str | None, resend: bool, wait: float | None, occurred_at: datetime | None
+    path: str,
+    body: object,
+    key: str | None,
+    resend: bool,
+    wait: float | None,
+    occurred_at: datetime | None,
+    metadata: Mapping[str, str] | None,
 ) -> Request:
     """Builds a write request. All attempts share its idempotency key and serialised body."""
     headers = {"Idempotency-Key": make_key(key, resend)}
     if occurred_at is not None:
         headers["Phalanx-Occurred-At"] = timestamp(occurred_at)
+    if metadata:
+        headers["Phalanx-Metadata"] = _encoded(metadata)
     query = [] if wait is None else [("wait", duration(wait))]
     content = encode({} if body is None else body)
     return Request("POST", path, query, headers, content, wait or 0, has_callers_key=key is not None)
@@ -239,6 +255,10 @@ def _batch_item(cluster: Cluster, given: Command | Transaction, resend: bool) ->
     members["idempotency_key"] = key
     if given.occurred_at is not None:
         members["occurred_at"] = timestamp(given.occurred_at)
+    if given.metadata:
+        # Check here, because a value that is no text would make the node refuse the whole batch.
+        _encoded(given.metadata)
+        members["metadata"] = dict(given.metadata)
     in_doubt = resend or key in cluster.keys_in_doubt
     return _Item(aggregate, key, encode(members), Failure("not sent"), in_doubt, given.key is not None)
 
@@ -353,6 +373,6 @@ def _results[T](
 
 
 def transaction_body(items: Sequence[Command | Condition]) -> dict[str, Any]:
-    if any(isinstance(item, Command) and (item.key is not None or item.occurred_at) for item in items):
-        raise ValueError("a transaction has one key and one occurred_at; pass them to transaction(), not to its items")
+    if any(isinstance(item, Command) and (item.key is not None or item.occurred_at or item.metadata) for item in items):
+        raise ValueError("a transaction has one key, occurred_at and metadata; pass them to transaction()")
     return {"commands": [item_of(item) for item in items]}

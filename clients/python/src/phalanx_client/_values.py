@@ -1,6 +1,7 @@
 """Arguments and results of calls. Events, states and rows are plain dicts, so that new types and fields still parse."""
 
 import re
+from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
 from typing import Any, Literal, Self
@@ -60,7 +61,7 @@ def with_timeline(members: dict[str, Any], timeline: int) -> dict[str, Any]:
 
 @dataclass(frozen=True)
 class Command:
-    """An item of a batch or a transaction. Only a batch takes `key` and `occurred_at` for each item."""
+    """An item of a batch or a transaction. Only a batch takes `key`, `occurred_at` and `metadata` for each item."""
 
     aggregate_type: str
     aggregate_id: AggregateId
@@ -70,6 +71,7 @@ class Command:
     if_match: int | str | None = None
     key: str | None = None
     occurred_at: datetime | None = None
+    metadata: Mapping[str, str] | None = None
 
 
 @dataclass(frozen=True)
@@ -90,6 +92,7 @@ class Transaction:
     _: KW_ONLY
     key: str | None = None
     occurred_at: datetime | None = None
+    metadata: Mapping[str, str] | None = None
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,7 @@ import { MAX_BYTES, flush, sendable, sizeOf } from "./flush.js";
 import { closeGate } from "./gates.js";
 import { Handle } from "../handle.js";
 import { parse, randomId } from "../json.js";
+import type { Metadata } from "../metadata.js";
 import { Ledger } from "./ledger.js";
 import { type Backlog, aggregateOf } from "../order.js";
 import { type QueueStore, type StoredCommand, indexedDbStore } from "./store.js";
@@ -40,6 +41,7 @@ export type QueueEntry<Api = unknown> = Command<Api> & {
   entryId: string;
   key: string;
   occurredAt: string;
+  metadata?: Metadata;
   /** Until a `rejected` or `failed` entry is passed to `resolve`, the later entries of its aggregate are `held`. */
   status: "pending" | "held" | "rejected" | "failed";
   rejection?: AnyRejection<Api>;
@@ -237,8 +239,8 @@ export class Queue<Api = unknown> extends Handle {
   }
 
   #entryOf(stored: StoredCommand, isHeld: boolean): QueueEntry<Api> {
-    const { entryId, type, id, command, key, occurredAt, failure } = stored;
-    const entry = { entryId, type, id, command, body: parse(stored.body), key, occurredAt, status: isHeld ? "held" : "pending" };
+    const { entryId, type, id, command, key, occurredAt, metadata, failure } = stored;
+    const entry = { entryId, type, id, command, body: parse(stored.body), key, occurredAt, ...(metadata && { metadata }), status: isHeld ? "held" : "pending" };
     if (failure) {
       const problem = parse(failure.problem) as Problem;
       const outcome = problem.code === "command-rejected" ? { status: "rejected", rejection: rejectionOf(problem) } : { status: "failed" };

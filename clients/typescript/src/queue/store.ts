@@ -1,5 +1,6 @@
 // Where the offline queue keeps its commands, and the store for browsers.
 
+import type { Metadata } from "../metadata.js";
 import type { Expected } from "../session.js";
 import { withLock } from "./lock.js";
 
@@ -20,6 +21,7 @@ export interface StoredCommand {
   body: string;
   key: string;
   occurredAt: string;
+  metadata?: Metadata | undefined;
   expected?: Expected | undefined;
   /** Set before the first attempt. From then on, the command may have been applied. */
   isSent?: boolean;
