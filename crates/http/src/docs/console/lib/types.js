@@ -24,7 +24,7 @@
  * @typedef {{name: string, description: string, schema: Schema}} Variant
  * @typedef {{name: string, description: string, commands: Variant[], events: Variant[], views: string[]}} AggregateType
  * @typedef {{id: string, type: string, subject: string, time: string, sequence: string, position: string, data: Json,
- *   command?: string, causationid?: string, correlationid?: string, authid?: string, occurredat?: string}} CloudEvent
+ *   command?: string, causationid?: string, correlationid?: string, authid?: string, occurredat?: string, moduleversion?: string}} CloudEvent
  *
  * @typedef {{id: number, address: string, zone?: string | null, state: string, reason: string | null, role: string, leads: number,
  *   follows: number, disk_full: boolean}} Member

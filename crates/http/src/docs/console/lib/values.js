@@ -63,6 +63,12 @@ export function inline(value) {
     rest.length > 0 && h("details", {}, h("summary", {}, `${rest.length} more`), h("div", { class: "chips" }, rest)));
 }
 
+/** The keys and values of an event's metadata, if it has any. @param {object} event */
+export function metadata(event) {
+  const pairs = Object.entries(event).filter(([name]) => name.startsWith("meta"));
+  return pairs.length > 0 && h("small", {}, pairs.map(([name, value]) => h("div", {}, `${name.slice("meta".length)}: `, h("span", { class: "text" }, value))));
+}
+
 /** How much an integer has changed. @param {Pair} values */
 export function delta({ path, before, after }) {
   if (!isInteger(before) || !isInteger(after) || before === after) return null;

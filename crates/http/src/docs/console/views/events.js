@@ -8,7 +8,7 @@ import { count } from "../lib/format.js";
 import { stringify } from "../lib/json.js";
 import { rawButton } from "../lib/raw.js";
 import { follow } from "../lib/stream.js";
-import { inline, scalar } from "../lib/values.js";
+import { inline, metadata, scalar } from "../lib/values.js";
 import { badge, card, empty, failure, field, heading, select, table, tabs, time } from "../lib/widgets.js";
 import { aggregateOf } from "../effects/chain.js";
 import { searchCard } from "./search.js";
@@ -48,7 +48,7 @@ function eventTable(events) {
     && h("a", { href: href(["events", "past"], { correlation_id: id }), title: `Events with the correlation id ${id}` }, "Related");
   return h("div", { class: "tail" }, table(["Time", "Event", "Aggregate", "By", "Data", ""], events.map((event) => [
     time(event.time), h("strong", {}, event.type), aggregateLink(aggregateOf(event), Number(event.sequence)),
-    event.authid && scalar(event.authid), inline(event.data),
+    [event.authid && scalar(event.authid), metadata(event)], inline(event.data),
     h("div", { class: "actions end" }, related(event), rawButton(event.id, event))])));
 }
 

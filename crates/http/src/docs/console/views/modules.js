@@ -14,8 +14,9 @@ import { alarm, badge, card, empty, heading, notice, stats, table, tabs, time } 
 /** @import { Page, Tone } from "../lib/types.js" */
 /**
  * @typedef {{name: string, version: number, sha256: string, description: string | null, deployed_at: string,
- *   deployed_by: string | null, aggregates: string[], views: string[], publications: string[], versions: number[],
+ *   deployed_by: string | null, aggregates: string[], views: string[], publications: string[], versions: number[], activations?: Activation[],
  *   transactions?: string[], inboxes?: string[], calls?: string[], check?: Check, unique?: Unique[], unique_error?: string}} Module
+ * @typedef {{version: number, time: string | null}} Activation
  * @typedef {{aggregate_type: string, takes_values: boolean, unfinished_shards: number[], checked: number,
  *   duplicates: {unique: string, ids: string[]}[], unreadable: string[], has_more: boolean}} Unique
  * @typedef {{state: string, percent: number, aggregates: number, differing: number, findings: string[], views: string[], states?: States[]}} Check
@@ -56,6 +57,15 @@ function contents({ aggregates, views, publications }) {
 /** @param {Module} module */
 function deployment({ deployed_at: at, deployed_by: principal }) {
   return [time(at), principal && [" by ", h("span", { class: "reason" }, principal)]];
+}
+
+/** When a version was active. @param {Module} module @param {number} version */
+function periods({ activations = [] }, version) {
+  const shown = (/** @type {Activation} */ { time: at }) => (at ? time(at) : "an unknown time");
+  return activations.map((one, index) => {
+    const next = activations[index + 1];
+    return one.version === version && h("div", {}, h("small", {}, next ? ["Active from ", shown(one), " until ", shown(next)] : ["Active since ", shown(one)]));
+  });
 }
 
 async function list() {
@@ -212,6 +222,7 @@ function details(name, { query, signal }) {
         tabs(module.versions.toReversed().map((one) => [
           [`Version ${one}`, one === module.version && [" ", badge("good", "active")]],
           href(["modules", name], { version: one }), String(one) === version])),
+        periods(module, Number(version)),
         listing(shown.source)),
     ];
   }).element;

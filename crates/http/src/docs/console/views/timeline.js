@@ -7,7 +7,7 @@ import { h, patch } from "../lib/dom.js";
 import { stringify } from "../lib/json.js";
 import { live } from "../lib/live.js";
 import { rawButton } from "../lib/raw.js";
-import { difference, fields, inline } from "../lib/values.js";
+import { difference, fields, inline, metadata } from "../lib/values.js";
 import { card, empty, failure, time } from "../lib/widgets.js";
 import { causeOf } from "../effects/chain.js";
 
@@ -70,10 +70,12 @@ function entry({ type, id }, event, states, isChosen, choose) {
   return h("li", { class: isChosen && "chosen" }, marker, h("div", {},
     h("div", { class: "actions" }, h("strong", {}, event.type), h("small", {}, time(event.time),
       event.command && ` · ${event.command}`, event.authid && [" by ", h("span", { class: "text" }, event.authid)],
+      event.moduleversion && ` · version ${event.moduleversion}`,
       event.occurredat && [" · occurred ", time(event.occurredat)],
       cause && [" · caused by ", aggregateLink(cause.name, cause.sequence), " · ",
         h("a", { href: href(["aggregates", type.name, id, "causes"], { at: sequence }) }, "chain")]),
       rawButton(`event ${sequence}`, event)),
+    metadata(event),
     inline(event.data),
     after !== undefined && (before !== undefined || sequence === 1) && difference(before, after)));
 }
