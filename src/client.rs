@@ -37,7 +37,7 @@ pub use self::transact::{ParticipantRejection, SendTransaction, TransactError, T
 pub use self::view::report::{Bucket, Edge, Group, Grouping, Groups, ViewLag, Walk};
 pub use self::view::{Page, ViewQuery};
 use phalanx_base::settings::{AppSettings, AppSettingsError};
-use phalanx_http::{App, LocalApi};
+use phalanx_http::{App, Code, LocalApi};
 
 /// Sends commands and transactions, and reads states and views, wherever in the cluster they are. Cheap to clone.
 ///
@@ -106,6 +106,25 @@ impl Client {
     /// [`after`](ReadState::after) or [`justified`](ReadState::justified).
     pub fn state<A: Aggregate>(&self, id: &str) -> ReadState<'_, A> {
         ReadState::new(self, id)
+    }
+
+    /// The id of the aggregate that has `value`, exactly as the [unique](Aggregate::UNIQUE) function `name` returns it.
+    /// The answer reflects every command that was answered before the call.
+    ///
+    /// # Errors
+    /// `unknown-unique-function`, or `unique-duplicates` if several aggregates have the value. A retryable error while
+    /// the type's existing aggregates are being indexed, or no leader answers.
+    pub async fn holder<A: Aggregate>(
+        &self,
+        name: &str,
+        value: &str,
+    ) -> Result<Option<String>, Error> {
+        let asked = Box::pin(self.api().holder(A::TYPE, name, value));
+        match self.run(asked).await {
+            Ok(id) => Ok(Some(id)),
+            Err(problem) if problem.code() == Code::AggregateNotFound => Ok(None),
+            Err(problem) => Err(Error::new(problem)),
+        }
     }
 
     /// Prepares a query of a projection's view.

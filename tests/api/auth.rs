@@ -8,6 +8,7 @@ mod fairness;
 mod filtered;
 mod grants;
 mod hidden_rows;
+mod holders;
 mod https;
 mod indirect;
 mod jwt;

@@ -3,6 +3,7 @@
 mod backup;
 mod commands;
 mod deployments;
+mod holders;
 mod transactions;
 
 use harness::backup::state;

@@ -1,6 +1,7 @@
 //! Claims from a view, with the module and the policy of their page in the manual.
 
 mod grants;
+mod holders;
 mod live;
 mod presentation;
 mod removal;

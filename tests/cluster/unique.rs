@@ -4,6 +4,7 @@
 
 mod checker;
 mod contender;
+mod holders;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

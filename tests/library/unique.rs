@@ -111,6 +111,18 @@ fn a_new_test_node_takes_a_value_without_a_retry_and_the_client_gets_the_rejecti
 }
 
 #[test]
+fn the_client_finds_the_holder_of_a_value() {
+    let node = TestNode::start(program::<true>());
+    expect_success(&mut http(&node), &set("ada", &fields("A@x", "")));
+    let client = node.client();
+    let holder = |name: &str, value: &str| node.block_on(client.holder::<User<true>>(name, value));
+    assert_eq!(holder("email", "a@x").unwrap().as_deref(), Some("ada"));
+    assert_eq!(holder("email", "A@x").unwrap(), None);
+    let misspelt = holder("mail", "a@x").unwrap_err();
+    assert_eq!(misspelt.code(), "unknown-unique-function");
+}
+
+#[test]
 fn values_are_taken_swapped_and_freed_across_shards() {
     let node = TestNode::start_with(program::<true>(), |settings| settings.cluster.shards = 4);
     let http = &mut http(&node);

@@ -352,6 +352,7 @@ fn describe(aggregate: &AggregateManifest) -> Result<TypeDescription, InvalidMod
         commands: describe_variants(&aggregate.commands),
         events: describe_variants(&aggregate.events),
         rejections: with_value_taken(describe_variants(&aggregate.rejections), &unique),
+        unique: unique.into_iter().map(intern).collect(),
         state: aggregate.state.clone(),
         justifications: aggregate.justifications.iter().map(justification).collect(),
         views: aggregate.views.iter().map(|name| intern(name)).collect(),

@@ -25,7 +25,7 @@ use super::sequencer::closed;
 use super::shard::ShardHandle;
 use super::shard_term::{Services, ShardTerm};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
-use super::unique::Claims;
+use super::unique::{self, Claims, IdFilter};
 use crate::api::layout::Layout;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::ProjectionRegistry;
@@ -111,6 +111,19 @@ impl CommandModel {
     #[doc(hidden)]
     pub fn take_claims_through(&self, claims: Weak<dyn Claims>) {
         self.0.services.claims.get_or_init(|| claims);
+    }
+
+    /// The ids of the visible aggregates for which the unique function `name` gives `value`, in any shard. The caller
+    /// applies the timeout.
+    #[doc(hidden)]
+    pub async fn unique_holders(
+        &self,
+        aggregate_type: &str,
+        name: &str,
+        value: &str,
+        is_visible: IdFilter<'_>,
+    ) -> Result<Vec<String>, Failure> {
+        unique::holders(&self.0.services, aggregate_type, name, value, is_visible).await
     }
 
     /// A handle to the shard for the current term. `None` unless this node leads the shard.

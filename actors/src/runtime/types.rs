@@ -61,6 +61,8 @@ pub struct TypeDescription {
     pub events: Vec<VariantDescription>,
     /// Its possible rejections.
     pub rejections: Vec<VariantDescription>,
+    /// The names of its unique functions.
+    pub unique: Vec<&'static str>,
     /// JSON Schema of its state.
     pub state: Value,
     /// The reasons that a client may give for reading an aggregate's current state instead of a view.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::sequencer::NewRecord;
-use super::shard_term::ShardTerm;
+use super::shard_term::{Services, ShardTerm};
 use super::types::decider::{Decider, Decision, Declared};
 use crate::api::aggregate::Context;
 use crate::api::names::{Position, StreamName};
@@ -43,8 +43,8 @@ pub struct UniqueCode {
 }
 
 impl UniqueCode {
-    pub(crate) fn of(rules: &dyn Decider, term: &ShardTerm) -> Self {
-        let build = || term.services().journal.builds().running();
+    pub(crate) fn of(rules: &dyn Decider, services: &Services) -> Self {
+        let build = || services.journal.builds().running();
         Self {
             aggregate_type: rules.name(),
             signature: rules.unique_signature(),
@@ -92,6 +92,9 @@ pub enum Verdict {
     Taken(usize),
 }
 
+/// Says by its id whether an aggregate is considered.
+pub type IdFilter<'a> = &'a (dyn Fn(&str) -> bool + Sync);
+
 /// Claims unique values in any shard.
 pub trait Claims: Debug + Send + Sync + 'static {
     /// Claims the unique values that one command or transaction adds, within a bounded time. If a value is already
@@ -103,6 +106,24 @@ pub trait Claims: Debug + Send + Sync + 'static {
         participants: &'a [StreamName],
         is_dry_run: bool,
     ) -> BoxFuture<'a, Result<Verdict, Failure>>;
+
+    /// The ids of the visible aggregates that have the value of `claim`. The caller applies the timeout.
+    fn holders<'a>(
+        &'a self,
+        code: &'a UniqueCode,
+        claim: &'a StreamName,
+        is_visible: IdFilter<'a>,
+    ) -> BoxFuture<'a, Result<Vec<String>, Failure>>;
+}
+
+fn claims(services: &Services) -> Result<Arc<dyn Claims>, Failure> {
+    let claims = services.claims.get().and_then(Weak::upgrade);
+    claims.ok_or_else(|| {
+        Failure::new(
+            FailureKind::NotReady,
+            "this node cannot check unique values now",
+        )
+    })
 }
 
 pub(crate) async fn take(
@@ -111,17 +132,23 @@ pub(crate) async fn take(
     participants: &[StreamName],
     is_dry_run: bool,
 ) -> Result<Verdict, Failure> {
-    let claims = term.services().claims.get().and_then(Weak::upgrade);
-    let absent = || {
-        Failure::new(
-            FailureKind::NotReady,
-            "this node cannot check unique values now",
-        )
-    };
-    claims
-        .ok_or_else(absent)?
-        .take(gains, participants, is_dry_run)
-        .await
+    let claims = claims(term.services())?;
+    claims.take(gains, participants, is_dry_run).await
+}
+
+pub(crate) async fn holders(
+    services: &Services,
+    aggregate_type: &str,
+    name: &str,
+    value: &str,
+    is_visible: IdFilter<'_>,
+) -> Result<Vec<String>, Failure> {
+    let types = services.types().unwrap_or_default();
+    let unknown = || super::types::unknown_type(aggregate_type);
+    let known = types.erased(aggregate_type).ok_or_else(unknown)?;
+    let code = UniqueCode::of(&*known.rules, services);
+    let (claims, claim) = (claims(services)?, claim_stream(aggregate_type, name, value));
+    claims.holders(&code, &claim, is_visible).await
 }
 
 /// Makes the record depend on `positions`: a restore from backup keeps it only if it also keeps the records at those
@@ -153,7 +180,7 @@ impl Change {
         holder: &StreamName,
     ) -> Vec<Gain> {
         let gained = self.after.iter().filter(|it| !self.before.contains(it));
-        let code = UniqueCode::of(rules, term);
+        let code = UniqueCode::of(rules, term.services());
         let values = claims_of(rules.name(), &gained.cloned().collect());
         let gain = |value| Gain {
             code,
@@ -215,7 +242,7 @@ impl ShardValues {
         let known = types.iter().filter_map(|it| types.erased(it.name));
         let unique = known.filter(|it| it.rules.has_unique());
         Ok(unique
-            .map(|it| UniqueCode::of(&*it.rules, &self.0))
+            .map(|it| UniqueCode::of(&*it.rules, self.0.services()))
             .collect())
     }
 

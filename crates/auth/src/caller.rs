@@ -255,6 +255,14 @@ impl Caller {
         conditions.map(|it| it.name.as_str()).collect()
     }
 
+    /// The ids of type `kind` whose state the caller may read.
+    pub fn read_ids(&self, kind: &str) -> Scope {
+        self.ids(kind, |grant| match grant {
+            Grant::Read(parts) => Some(parts),
+            _ => None,
+        })
+    }
+
     /// The ids of type `kind` whose history the caller may read.
     pub fn history_ids(&self, kind: &str) -> Scope {
         self.ids(kind, |grant| match grant {

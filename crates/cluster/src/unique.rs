@@ -1,6 +1,7 @@
 //! Keeps values unique across shards. The crate's README has the design.
 
 mod claims;
+mod lookup;
 mod pass;
 mod progress;
 mod status;
@@ -16,10 +17,11 @@ use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::model::CommandModel;
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_actors::runtime::unique::{Claims, Gain, Verdict};
+use phalanx_actors::runtime::unique::{Claims, Gain, IdFilter, UniqueCode, Verdict};
 use phalanx_base::timeline::Timeline;
 use phalanx_journal::Journal;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use self::claims::{Claimed, Holding};
@@ -61,6 +63,7 @@ struct Service {
     router: Router,
     journal: Journal,
     progress: Progress,
+    lookups: Semaphore,
 }
 
 /// Starts the tasks that enforce unique values. They run until aborted. Install the stored modules first, because the
@@ -75,6 +78,7 @@ pub fn start(
         router: router.clone(),
         journal,
         progress: Progress::new(router.clone(), model.clone(), timeline),
+        lookups: Semaphore::new(lookup::MAX_CONCURRENT),
     });
     router.serve_leader_calls(Call::SERVICE, Arc::<Service>::downgrade(&service));
     model.take_claims_through(Arc::<Service>::downgrade(&service));
@@ -91,17 +95,13 @@ pub fn start(
 impl Service {
     /// Fails unless the backfill has claimed the values of all existing aggregates. If the backfill is only starting,
     /// waits for its first step, because that step completes it for a type with few aggregates.
-    async fn require_coverage(&self, gain: &Gain) -> Result<(), Failure> {
-        if self
-            .progress
-            .coverage(&self.progress.last_read(), &gain.code)
-            == Coverage::Complete
-        {
+    async fn require_coverage(&self, code: &UniqueCode) -> Result<(), Failure> {
+        if self.progress.coverage(&self.progress.last_read(), code) == Coverage::Complete {
             return Ok(());
         }
         loop {
             let passes = self.progress.read(POLL_INTERVAL).await?;
-            match self.progress.coverage(&passes, &gain.code) {
+            match self.progress.coverage(&passes, code) {
                 Coverage::Complete => return Ok(()),
                 Coverage::Starting => tokio::time::sleep(POLL_INTERVAL).await,
                 Coverage::Incomplete => return Err(unavailable(BACKFILL_IN_PROGRESS)),
@@ -180,7 +180,7 @@ impl Claims for Service {
             let mut reason = BACKFILL_IN_PROGRESS;
             let taking = Box::pin(async {
                 for gain in gains {
-                    self.require_coverage(gain).await?;
+                    self.require_coverage(&gain.code).await?;
                 }
                 reason =
                     "a shard that is needed to check the value's uniqueness did not answer in time";
@@ -191,6 +191,15 @@ impl Claims for Service {
                 .unwrap_or_else(|_| Err(unavailable(reason)))
                 .map_err(not_stored)
         })
+    }
+
+    fn holders<'a>(
+        &'a self,
+        code: &'a UniqueCode,
+        claim: &'a StreamName,
+        is_visible: IdFilter<'a>,
+    ) -> BoxFuture<'a, Result<Vec<String>, Failure>> {
+        Box::pin(lookup::holders(self, code, claim, is_visible))
     }
 }
 

@@ -43,6 +43,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         aggregates::compare::endpoints(),
         aggregates::erasure::endpoints(),
         aggregates::history::endpoints(),
+        aggregates::holder::endpoints(),
         aggregates::list::endpoints(),
         aggregates::state::endpoints(),
         aggregates::transaction::endpoints(),

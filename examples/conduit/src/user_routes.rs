@@ -67,8 +67,8 @@ async fn argon2<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
 async fn log_in(s: Session, form: Form) -> Result {
     form.require(&["email", "password"])?;
     let (email, password) = (email(&form)?, form.text("password", 1, 1000)?);
-    let find = s.sql::<String>("select id from users where email = ?");
-    if let Some(id) = find.await?.bind(email).first().await? {
+    let email = email.unwrap_or_default();
+    if let Some(id) = s.client.holder::<User>("email", &email).await? {
         // The hash is only in the state, so that no view can show it.
         let account = account(&s, &id).await?;
         let (password, hash) = (password.unwrap_or_default(), account.password_hash.clone());

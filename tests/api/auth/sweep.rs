@@ -120,7 +120,7 @@ fn plant(address: SocketAddr) -> Vec<Value> {
     let rejected = listed(address, "/v1/effects?state=rejected", "/effects", 1);
     let shared = json!({
         "module": "safe", "deployModule body": revised, "modules": {"safe": revised}, "inbox": "letters",
-        "activateModule version": 2, "refold": false,
+        "activateModule version": 2, "refold": false, "findHolder name": "word",
         "publication": "fillings", "readPublicEventSchema event_type": "filled", "event_type": "Filled",
         "subscription": "mail", "ack_token": pulled.json()["ack_token"], "seekSubscription to": "start",
         "schedule_id": schedule["schedule_id"], "source": "bank", "seekSource to": "start", "shard": 0, "name": "point", "standby": "other",

@@ -23,7 +23,9 @@ fn manual_role() -> String {
 fn neither_tenant_sees_or_changes_anything_of_the_other_on_any_route() {
     let cluster = TenantCluster::start(&manual_role());
     let document = cluster.document();
-    let operations = Operation::all(&document);
+    let mut operations = Operation::all(&document);
+    // No sample has a unique function. `holders` tries this operation with two tenants.
+    operations.retain(|it| it.id != "findHolder");
     assert!(operations.len() > 150, "{}", operations.len());
     let [acme, globex] = &cluster.tenants;
     for (walker, other) in [(acme, globex), (globex, acme)] {

@@ -3,6 +3,7 @@
 use harness::backup::Ran;
 use harness::doctor::{assert_says, wait_findings};
 use harness::erasure::erase_request;
+use harness::http::Request;
 use serde_json::{Value, json};
 
 use super::{
@@ -33,6 +34,12 @@ fn the_example_of_the_manual_is_served_and_described() {
     for (member, value) in expected.as_object().unwrap() {
         assert_eq!(refused[member], *value, "{refused}");
     }
+    let question = documented("unique.md", "sh");
+    let question = Request::post(
+        "/v1/unique/user/email",
+        question.split('\'').nth(1).unwrap(),
+    );
+    assert_eq!(site.ok(&question), json!({"aggregate_id": "a"}));
     site.ok(&set("user/a", "lovelace@example.com"));
     site.ok(&set("user/b", "Ada@example.com"));
 

@@ -10,7 +10,7 @@ use harness::inbox::outcomes;
 use harness::node::NodeSetup;
 use harness::receiver::Receiver;
 use harness::standby::Site;
-use harness::unique::{USERS, set};
+use harness::unique::{USERS, holder, lookup, set};
 use harness::wait;
 use serde_json::{Value, json};
 
@@ -201,8 +201,11 @@ fn unique_values_stay_taken_without_a_new_pass() {
         assert_eq!(outcomes(&source.send(&signup(id))), ["accepted"]);
     }
     let standby = source.standby(4);
+    standby.assert_unavailable(&lookup("email", "a"), "standby");
     standby.take_over_from(&source);
+    source.assert_unavailable(&lookup("email", "a"), "sealed");
     for id in IDS {
+        assert_eq!(holder(&mut standby.http(), id).as_deref(), Some(id));
         assert_eq!(outcomes(&standby.send(&signup(id))), ["accepted again"]);
         let take = set("rival", &json!({"email": id}));
         assert_eq!(standby.send(&take).json()["rejection"], "value-taken");

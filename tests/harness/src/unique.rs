@@ -5,7 +5,7 @@ pub mod history;
 use serde_json::{Value, json};
 
 use crate::client::command;
-use crate::http::Request;
+use crate::http::{Client, Request};
 
 /// `Set` merges its body into the state. `Tell` sends `Set` to another user, and notes the outcome in `heard`.
 pub const USERS: &str = "
@@ -55,6 +55,23 @@ pub fn deployment(source: &str) -> Request {
 
 pub fn set(id: &str, fields: &Value) -> Request {
     command("user", id, "Set", fields)
+}
+
+/// Asks which user has a value of the unique function `name`.
+pub fn lookup(name: &str, value: &str) -> Request {
+    let body = json!({"value": value}).to_string();
+    Request::post(&format!("/v1/unique/user/{name}"), body)
+}
+
+/// The id of the user who has this address.
+#[track_caller]
+pub fn holder(http: &mut Client, email: &str) -> Option<String> {
+    let answer = http.send(&lookup("email", email));
+    if answer.status == 404 && answer.code() == "aggregate-not-found" {
+        return None;
+    }
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    Some(answer.json()["aggregate_id"].as_str().unwrap().to_owned())
 }
 
 /// The body of a transaction or a batch with a `Set` for each id.

@@ -10,7 +10,7 @@ use crate::api::request::Failure;
 use crate::format::codec::CodecError;
 use crate::format::modules::MODULES_TYPE;
 use crate::format::phase::{Phase, phase_of};
-use crate::format::unique::PASSES_TYPE;
+use crate::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
 use crate::format::version::SHAPES_TYPE;
 use crate::runtime::actor::room::MEMBERS_TYPE;
 use crate::runtime::admission::Access;
@@ -100,7 +100,8 @@ impl TermPhase {
             (Phase::Standby(_), Access::Read | Access::Lookup) => {
                 kind == MEMBERS_TYPE || READ_ON_STANDBY.contains(&kind)
             }
-            (_, Access::Read | Access::Lookup) => kind.starts_with('_'),
+            // A client's lookup of a unique value begins at its claim, and is a fresh read.
+            (_, Access::Read | Access::Lookup) => kind.starts_with('_') && kind != UNIQUE_TYPE,
         }
     }
 }

@@ -64,6 +64,7 @@ pub(super) fn describe<A: Aggregate>() -> Result<TypeDescription, RegistrationEr
         commands: variants::<A::Command>().ok_or(not_an_enum("commands"))?,
         events,
         rejections: with_value_taken(rejections, &unique),
+        unique: unique.into_iter().collect(),
         state: schemars::schema_for!(A::State).to_value(),
         justifications: A::justifications(),
         views: A::views(),

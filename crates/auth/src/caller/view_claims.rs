@@ -79,6 +79,7 @@ impl ViewClaim {
                 | (Grant::Events(_), Need::Events(None)) => true,
                 (Grant::Rows(names, _), Need::View(name))
                 | (Grant::Events([names, _]), Need::Events(Some(name)))
+                | (Grant::Read([names, _]), Need::Read(name, "*"))
                 | (Grant::History([names, _]), Need::History(name, None)) => names.contains(name),
                 _ => grant.allows(need),
             })

@@ -5,8 +5,10 @@ use std::time::Duration;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::At;
+use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Answer, Failure, StateView};
 use phalanx_actors::runtime::audience::Audience;
+use phalanx_actors::runtime::unique::IdFilter;
 use tokio::sync::SemaphorePermit;
 
 use super::forwarding::Span;
@@ -21,6 +23,18 @@ impl Router {
     pub fn presents(&self, kind: &str) -> bool {
         let compiled = self.compiled_types().presents(kind);
         compiled.or_else(|| self.current_types().presents(kind)) == Some(true)
+    }
+
+    /// See [`CommandModel::unique_holders`](phalanx_actors::CommandModel::unique_holders).
+    #[doc(hidden)]
+    pub fn unique_holders<'a>(
+        &'a self,
+        kind: &'a str,
+        name: &'a str,
+        value: &'a str,
+        is_visible: IdFilter<'a>,
+    ) -> BoxFuture<'a, Result<Vec<String>, Failure>> {
+        Box::pin(self.0.model.unique_holders(kind, name, value, is_visible))
     }
 
     /// Waits for a reader's turn at the engines, if decoding the record needs one.

@@ -90,15 +90,15 @@ async fn committed(
 
 /// A value's claim as it was read, with the changes made to it in memory since.
 #[derive(Debug, Default)]
-struct Claim {
-    generation: u64,
-    holders: Vec<String>,
+pub(super) struct Claim {
+    pub(super) generation: u64,
+    pub(super) holders: Vec<String>,
     lost_at: Vec<(ShardId, u64)>,
     has_undecided: bool,
 }
 
 impl Claim {
-    async fn read(router: &Router, stream: &StreamName) -> Result<Self, Failure> {
+    pub(super) async fn read(router: &Router, stream: &StreamName) -> Result<Self, Failure> {
         let (answer, _) = Box::pin(router.read_fresh(stream, CLAIM_TIMEOUT)).await;
         let Answer::State(view) = answer? else {
             return Ok(Self::default());
@@ -119,7 +119,7 @@ impl Claim {
     ///
     /// Aggregates in `exempt` are not asked, and stay listed. Even if the current command takes the value from them,
     /// it may never be stored, and they would then still have the value.
-    async fn ask_holders(
+    pub(super) async fn ask_holders(
         &mut self,
         router: &Router,
         stream: &StreamName,

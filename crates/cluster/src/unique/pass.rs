@@ -21,7 +21,7 @@ use crate::routing::calls::internal;
 /// report.
 const STEP_DURATION: Duration = Duration::from_secs(1);
 /// How often a leader polls the stored progress while idle.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between backfill steps while no command is waiting.
 const BACKGROUND_PAUSE: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -10,6 +10,7 @@ pub(crate) mod claims;
 mod commands;
 pub(crate) mod event_data;
 pub(crate) mod failures;
+pub(crate) mod holders;
 mod ids;
 pub(crate) mod limits;
 pub(crate) mod raw_events;
@@ -252,6 +253,7 @@ pub(crate) fn authorize(
         Permission::Erase => Need::Erase(&first, &second),
         Permission::AggregateList if caller.may_list(&first) => return Ok(()),
         Permission::AggregateList => Need::History(&first, None),
+        Permission::Holder => return holders::admit(app, caller, &first),
         Permission::ViewPage | Permission::ViewRow | Permission::ViewChanges => {
             let view = first.into_owned();
             rows::restrict(app, caller, rules.permission, &view, parts)?;

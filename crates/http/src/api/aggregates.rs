@@ -5,6 +5,7 @@ pub(crate) mod command;
 pub(crate) mod compare;
 pub(crate) mod erasure;
 pub(crate) mod history;
+pub(crate) mod holder;
 pub(crate) mod list;
 pub(crate) mod route_hint;
 pub(crate) mod state;

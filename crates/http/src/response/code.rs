@@ -146,10 +146,15 @@ codes! {
         "There is no such transaction"
         "No transaction with the name in the path is registered on this node, or on the shard's leader."
         "See `transactions` in /v1/types. Names are case-sensitive.";
+    UnknownUniqueFunction "unknown-unique-function" NOT_FOUND false NotApplied
+        "The aggregate type has no such unique function"
+        "The aggregate type exists, but declares no unique function with the name in the path."
+        "Use one of the names in `detail`. Names are case-sensitive.";
     AggregateNotFound "aggregate-not-found" NOT_FOUND false NotApplied
         "The aggregate does not exist"
-        "The aggregate has no events or, for a read of a past state, had none at that time."
-        "Check the id. An aggregate exists once it has an event.";
+        "The aggregate has no events or, for a read of a past state, had none at that time. Or no aggregate that the \
+         caller may read has the unique value."
+        "Check the id, or send the value exactly as its function returns it. An aggregate exists once it has an event.";
     NotErased "not-erased" NOT_FOUND false NotApplied
         "The aggregate is not erased"
         "The aggregate exists and has not been erased, or it never existed. An erasure that is scheduled \
@@ -311,6 +316,11 @@ codes! {
          reason."
         "Bring the aggregate into a state that allows it, for instance by closing it, and erase again. A \
          type allows erasures by implementing `Aggregate::erase`.";
+    UniqueDuplicates "unique-duplicates" CONFLICT false NotApplied
+        "Several aggregates have this unique value"
+        "The aggregates in `aggregate_ids` share the value, for example because they had it before its function was \
+         deployed."
+        "Change the value in all but one of them, or erase those.";
     ModuleIncompatible "module-incompatible" CONFLICT false NotApplied
         "The module does not fit the cluster"
         "The module would misread stored events, leave a timer undeliverable, reuse another definition's name, or \

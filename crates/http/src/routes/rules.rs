@@ -72,6 +72,9 @@ pub(crate) enum Permission {
     Erase,
     /// `history:` for at least some ids of the aggregate type in the path. The handler must list only permitted ids.
     AggregateList,
+    /// `read:` for at least some ids of the aggregate type in the path. The handler must apply
+    /// `access::holders::may_find`.
+    Holder,
     /// `view:` for the view in the path. If it covers only some rows, a filter for those is added to the query.
     ViewPage,
     /// `view:` for the view in the path. If it covers only some rows, any other row is hidden after it is read.
@@ -124,6 +127,7 @@ impl Permission {
             | Self::History
             | Self::Erase
             | Self::AggregateList
+            | Self::Holder
             | Self::ViewPage
             | Self::ViewRow
             | Self::ViewChanges

@@ -18,7 +18,7 @@ use tower_service::Service as _;
 
 use super::router;
 use crate::api::access::failures;
-use crate::api::aggregates::{command, erasure, state, transaction};
+use crate::api::aggregates::{command, erasure, holder, state, transaction};
 use crate::api::app::App;
 use crate::api::app::unknown_names::unless_behind;
 use crate::api::effects::wait;
@@ -90,8 +90,8 @@ impl LocalApi {
     }
 
     /// Fails unless the type is registered and not hidden.
-    async fn require_type(&self, stream: &StreamName) -> Result<(), Box<Problem>> {
-        let (kind, since) = (stream.aggregate_type(), std::time::Instant::now());
+    async fn require_type(&self, kind: &str) -> Result<(), Box<Problem>> {
+        let since = std::time::Instant::now();
         if self.app.router.with_type(kind, |_| ()).is_some() {
             return Ok(());
         }
@@ -116,7 +116,7 @@ impl LocalApi {
     ) -> Result<(Answer, Settlement), Box<Problem>> {
         let app = &*self.app;
         mode::require_serving(app)?;
-        self.require_type(&stream).await?;
+        self.require_type(stream.aggregate_type()).await?;
         self.check_size("command", &request.body)?;
         let (types, kind) = (app.router.compiled_types(), stream.aggregate_type());
         request.is_internal = !command::is_public(app, &stream, &request.command)
@@ -200,7 +200,7 @@ impl LocalApi {
         let app = &*self.app;
         let since = std::time::Instant::now();
         mode::require_serving(app)?;
-        self.require_type(stream).await?;
+        self.require_type(stream.aggregate_type()).await?;
         if let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) {
             if !after.is_empty() {
                 reasons.admit_after_write();
@@ -218,10 +218,26 @@ impl LocalApi {
         Ok(view)
     }
 
+    /// The id of the aggregate for which the unique function `name` gives `value`.
+    pub async fn holder(
+        &self,
+        kind: &str,
+        name: &str,
+        value: &str,
+    ) -> Result<String, Box<Problem>> {
+        let (app, since) = (&*self.app, std::time::Instant::now());
+        mode::require_serving(app)?;
+        self.require_type(kind).await?;
+        match holder::find(app, kind, name, value, &|_: &str| true).await {
+            Ok(id) => Ok(id),
+            Err(problem) => Err(unless_behind(app, since, self.screen(*problem, kind)).await),
+        }
+    }
+
     /// Whether an erased aggregate's data has been purged from all files.
     pub async fn is_purged(&self, stream: &StreamName) -> Result<bool, Problem> {
         mode::require_serving(&self.app)?;
-        self.require_type(stream)
+        self.require_type(stream.aggregate_type())
             .await
             .map_err(|problem| *problem)?;
         let status = erasure::status(&self.app, stream).await?;

@@ -25,7 +25,7 @@ function effects(state) {
 
 const safe = {
   justifications: { operator: 1_000_000 },
-  unique: { word: (state) => (state.isTouched && check(state, "unique"), null) },
+  unique: { word: (state, id) => (state.isTouched && check(state, "unique"), state.fails === "nothing" ? id : null) },
   erase: checked("erase", ({ fails }) => (fails === "gone" ? [] : { rejection: "in use" })),
   commands: {
     Fill: { schema: filling, decide: (state, data) => (state.secret ? [] : [{ type: "Filled", data }]) },

@@ -68,6 +68,16 @@ pub(crate) fn histories(http: &mut Client) -> Value {
 pub(crate) fn assert_rules_hold(http: &mut Client) {
     let duplicates = finished_pass(http)["duplicates"].take();
     assert_eq!(duplicates[0]["ids"], json!(["ada", "twin"]), "{duplicates}");
+    for (name, status, id) in [
+        ("inherited", 200, json!("cy")),
+        ("abandoned", 404, Value::Null),
+        ("ada", 409, Value::Null),
+    ] {
+        let body = json!({"value": format!("{name}@example.com")}).to_string();
+        let found = http.send(&Request::post("/v1/unique/member/email", body));
+        assert_eq!(found.status, status, "{}", found.text());
+        assert_eq!(found.json()["aggregate_id"], id);
+    }
     for name in ["ADA", "bo", "inherited", "dee"] {
         let reply = http.send(&set_email("rival", name)).json();
         assert_eq!(reply["rejection"], "value-taken", "{name}: {reply}");

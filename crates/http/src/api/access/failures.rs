@@ -19,8 +19,9 @@ use crate::response::problem::Problem;
 pub(crate) const ANY_TYPE: &str = "*";
 
 /// The routes in which a segment names the type, view, transaction or inbox.
-const NAMING_ROUTES: [&str; 4] = [
+const NAMING_ROUTES: [&str; 5] = [
     "/v1/aggregates/",
+    "/v1/unique/",
     "/v1/views/",
     "/v1/transactions/",
     "/v1/inbox/",

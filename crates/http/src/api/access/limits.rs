@@ -68,8 +68,9 @@ pub(super) fn acquire_permit(
         rules.permission == Permission::OperateOrOwn && !caller.may(Need::Operate);
     let is_forwarded =
         || query_proxy::fallback_target(app, &query_proxy::subject(parts.uri.path())).is_some();
-    // A what-if is a POST.
-    let requests = match parts.method.is_safe() || rules.permission == Permission::History {
+    // A what-if and the lookup of a unique value are POSTs.
+    let is_posted_read = matches!(rules.permission, Permission::History | Permission::Holder);
+    let requests = match parts.method.is_safe() || is_posted_read {
         true => Resource::Reads,
         false => Resource::Requests,
     };

@@ -99,6 +99,7 @@ mod tests {
         }
         for line in [
             "POST /v1/commands",
+            "POST /v1/unique/{type}/{name}",
             "PUT /v1/modules/{module}",
             "POST /v1/modules/{module}/activate",
             "POST /v1/subscriptions/{subscription}/pull",
