@@ -95,6 +95,22 @@ fn a_value_is_taken_until_its_holder_loses_it_or_is_erased() {
 }
 
 #[test]
+fn the_holder_follows_changes_and_erasures() {
+    let mut world = three_users();
+    world.send::<User>("a", name("Lovelace")).unwrap();
+    world.erase::<User>("b").unwrap();
+    let values = ["lovelace", "Lovelace", "ada", "bob"];
+    let holders = values.map(|value| world.holder::<User>("name", value));
+    assert_eq!(holders, [Some("a".to_owned()), None, None, None]);
+}
+
+#[test]
+#[should_panic(expected = "`user` has no unique function `email`")]
+fn asking_for_the_holder_under_an_unknown_function_panics() {
+    assert_eq!(three_users().holder::<User>("email", "ada"), None);
+}
+
+#[test]
 fn an_effect_cannot_take_a_value() {
     let mut world = three_users().reactor::<User>("copy", |_, change, effects| {
         effects.send::<User>("b", change.clone());

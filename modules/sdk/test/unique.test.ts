@@ -63,6 +63,23 @@ test("a value is taken until its holder loses it or is erased", () => {
   site.send("user", "c", "Name", { names: ["ada", "bob"] }).thenAccepted();
 });
 
+test("the holder follows changes, swaps and erasures", () => {
+  const site = adaAndBob();
+  const holders = () => ["ada", "bob", "Ada"].map((name) => site.holder("user", "name", name));
+  assert.deepEqual(holders(), ["a", "b", undefined]);
+  assert.equal(site.holder("user", "id", "ada"), undefined);
+  assert.equal(site.holder("admin", "name", "ada"), undefined);
+  site.transact("Rename", { steps: [["a", "bob"], ["b", "ada"]] });
+  assert.deepEqual(holders(), ["b", "a", undefined]);
+  site.send("user", "a", "Name", { names: ["Ada"] });
+  site.erase("user", "b");
+  assert.deepEqual(holders(), [undefined, undefined, "a"]);
+  // @ts-expect-error No function has this name.
+  assert.throws(() => site.holder("user", "email", "ada"), /user has no unique function `email`/);
+  // @ts-expect-error A value is a string.
+  assert.throws(() => site.holder("user", "name", 7), /a unique value is a string/);
+});
+
 test("null and undefined in a list are ignored, and do not count towards the limit", () => {
   const sparse = defineAggregate({
     state: names,

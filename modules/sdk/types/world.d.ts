@@ -88,6 +88,7 @@ type Types<M> = Names<M, "aggregates">;
 type Commands<M, Type> = TypesOf<Part<M, "aggregates", Type>>["commands"];
 type Events<M, Type = Types<M>> = Type extends unknown ? EventOf<Part<M, "aggregates", Type>> : never;
 type RejectionsOf<M, Type = Types<M>> = TypesOf<Part<M, "aggregates", Type>>["rejections"] | { "aggregate-erased": Empty };
+type UniqueName<M, Type> = Member<Member<RejectionsOf<M, Type>, "value-taken">, "unique">;
 type BodyAndSender<Body> = {} extends Body ? [body?: Frozen<Body>, sender?: Sender] : [body: Frozen<Body>, sender?: Sender];
 
 /** Each request returns once all of its effects, and all timers that are due, have been delivered. `M` is a union of modules. */
@@ -158,6 +159,8 @@ export interface World<M> {
   presented(type: Types<M>, id: string, caller?: Identity): unknown;
   events<Type extends Types<M>>(type: Type, id: string): Events<M, Type>[];
   isErased(type: Types<M>, id: string): boolean;
+  /** The id of the aggregate that has `value`, exactly as the unique function `name` returns it. */
+  holder<Type extends Types<M>>(type: Type, name: UniqueName<M, Type>, value: string): string | undefined;
   /** Runs the view over the events so far. Throws if an event fails, which on a node would be parked. */
   view<Name extends Names<M, "views">>(name: Name): Part<M, "views", Name>;
   /** The messages published so far. */

@@ -1,8 +1,8 @@
-//! Keeps the values of [`Aggregate::UNIQUE`] unique in a [`World`](super::World).
+//! Keeps the values of [`Aggregate::UNIQUE`] unique in a [`World`].
 
 use std::borrow::Cow;
 
-use super::Instances;
+use super::{Instances, World};
 use crate::api::aggregate::Aggregate;
 use crate::api::unique::{Values, values_of};
 use crate::testkit::Given;
@@ -10,7 +10,7 @@ use crate::testkit::Given;
 /// A `UNIQUE` function's name, and one of its values.
 pub(super) type NamedValue = (Cow<'static, str>, String);
 
-/// Why [`World::try_send`](super::World::try_send) stored nothing.
+/// Why [`World::try_send`] stored nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError<R> {
@@ -20,6 +20,22 @@ pub enum CommandError<R> {
     /// Another aggregate already holds the value. Contains the unique function's name.
     #[error("this value of `{0}` is taken")]
     ValueTaken(String),
+}
+
+impl World {
+    /// The id of the aggregate that has `value`, exactly as the [unique](Aggregate::UNIQUE) function `name` returns it.
+    ///
+    /// # Panics
+    /// When the type was not added, or has no such function.
+    #[must_use]
+    #[track_caller]
+    pub fn holder<A: Aggregate>(&self, name: &str, value: &str) -> Option<String> {
+        let Some(function) = A::UNIQUE.iter().find(|it| it.name == name) else {
+            panic!("`{}` has no unique function `{name}`", A::TYPE);
+        };
+        let value = (Cow::Borrowed(function.name), value.to_owned());
+        self.instances::<A>().holder_of(&value).map(str::to_owned)
+    }
 }
 
 impl<A: Aggregate> Given<A> {

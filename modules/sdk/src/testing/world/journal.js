@@ -26,11 +26,11 @@ export class Journal {
   entries = [];
   /** @type {import("../../../types/testing.js").FixedRandom} */
   random = {};
+  unique = new UniqueValues();
   /** @type {Map<string, Stream>} */
   #streams = new Map();
   /** @type {Set<string>} */
   #erased = new Set();
-  #unique = new UniqueValues();
   #modules;
   #agenda;
 
@@ -86,7 +86,7 @@ export class Journal {
       this.#checkEffects(sent.type, decision.reply.effects);
       decisions.push(decision);
     }
-    const unique = this.#unique.take(decisions);
+    const unique = this.unique.take(decisions);
     if (unique !== undefined) return rejected(VALUE_TAKEN, `this value of \`${unique}\` is taken`, { unique });
     for (const { after, reply } of decisions) this.#commit(after, reply, this.causeFor(this.#module(after.type), cause));
     return { events: decisions.flatMap(({ reply }) => reply.events) };
@@ -107,7 +107,7 @@ export class Journal {
     this.#checkEffects(target.type, reply.effects);
     this.#streams.delete(nameOf(target));
     this.#erased.add(nameOf(target));
-    this.#unique.release(target);
+    this.unique.release(target);
     this.#record(stream, null, own);
     this.#agenda.cancelTimers(target);
     this.#agenda.add(target, reply.effects, own);

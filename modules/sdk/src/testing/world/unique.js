@@ -36,6 +36,15 @@ export class UniqueValues {
     return undefined;
   }
 
+  /**
+   * @param {string} type
+   * @param {string} name
+   * @param {string} value
+   */
+  holder(type, name, value) {
+    return this.#holders.get(keyOf({ type }, [name, value]));
+  }
+
   /** @param {Target} erased */
   release({ type, id }) {
     for (const [key, holder] of this.#holders) {
@@ -45,7 +54,7 @@ export class UniqueValues {
 }
 
 /**
- * @param {Target} target
+ * @param {{type: string}} target
  * @param {[string, string]} pair
  */
 function keyOf({ type }, [name, value]) {

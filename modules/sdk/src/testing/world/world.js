@@ -1,6 +1,6 @@
 // Runs modules in memory, with a clock that only the test advances. `World` is documented in `types/world.d.ts`.
 
-import { ContractError } from "../../../runtime/json.js";
+import { ContractError, kindOf } from "../../../runtime/json.js";
 import { Answer } from "../answer.js";
 import { asSent } from "../decide.js";
 import { checkedMetadata } from "../metadata.js";
@@ -183,6 +183,19 @@ export class World {
    */
   isErased(type, id) {
     return this.#read().isErased({ type, id });
+  }
+
+  /**
+   * @param {string} type
+   * @param {string} name
+   * @param {string} value
+   */
+  holder(type, name, value) {
+    /** @type {{name: string}[]} */
+    const functions = this.#modules.described("aggregates", type).unique ?? [];
+    if (!functions.some((it) => it.name === name)) throw new ContractError(`${type} has no unique function \`${name}\``);
+    if (typeof value !== "string") throw new ContractError(`a unique value is a string, but got ${kindOf(value)}`);
+    return this.#read().unique.holder(type, name, value);
   }
 
   /** @param {string} name */
