@@ -32,6 +32,16 @@ export default {
   views: { jars: { from: "jar", key: "id", columns: { id: "text", cents: "integer" }, row } },
 };"""
 
+CLERKS = """
+export default {
+  api: 3,
+  aggregates: { clerk: {
+    unique: { badge: (_state, id) => id.toUpperCase() },
+    commands: { Hire: { decide: () => [{ type: "Hired" }] } },
+    events: { Hired: { evolve: (state) => state } },
+  } },
+};"""
+
 
 def skip(what, why):
     print(f"\nSKIPPED: {what}: {why}", file=sys.stderr)
@@ -125,6 +135,15 @@ class WithNode(unittest.TestCase):
             self.assertEqual(next(it for it in live if it.status != "loading").error.code, "view-behind")
             self.db.aggregate("jar", "a").send("Fill", {"cents": 1})
             self.assertEqual(next(it for it in live if it.result).result.groups[0].sum["cents"], 6)
+
+    def test_only_a_free_value_has_no_holder(self):
+        target, headers = f"{self.url}/v1/modules/clerks", {"Content-Type": "text/javascript"}
+        httpx.put(target, content=CLERKS, headers=headers, timeout=PATIENCE_S).raise_for_status()
+        self.db.aggregate("clerk", "cy").send("Hire")
+        self.assertEqual([self.db.holder("clerk", "badge", value) for value in ("CY", "cy")], ["cy", None])
+        with self.assertRaises(NotAppliedError) as caught:
+            self.db.holder("clerk", "email", "CY")
+        self.assertEqual(caught.exception.code, "unknown-unique-function")
 
     def test_a_session_has_its_own_positions(self):
         self.open("session")

@@ -2,6 +2,7 @@
 
 import { Aggregate } from "./aggregate.js";
 import { type BatchResult, type ItemOptions, type TransactionItemOptions, itemOf, sendBatch, sendTransactions } from "./batch.js";
+import { hasCode } from "./errors.js";
 import { Handle } from "./handle.js";
 import { stringify } from "./json.js";
 import { Hub } from "./live/hub.js";
@@ -20,6 +21,7 @@ import type {
   TransactionBody,
   TransactionName,
   TransactionRejection,
+  UniqueName,
   ViewName,
 } from "./types.js";
 import { segment } from "./url.js";
@@ -90,6 +92,21 @@ export class Client<Api = unknown> extends Handle {
 
   view<V extends ViewName<Api>>(name: V): View<Api, V> {
     return new View(this.#transport, name, this.#hub);
+  }
+
+  /**
+   * The id of the aggregate that has `value`, exactly as the unique function `name` returns it. The answer reflects
+   * every acknowledged command. It is undefined if no aggregate that the caller may read has the value.
+   */
+  async holder<T extends AggregateType<Api>>(type: T, name: UniqueName<Api, T>, value: string, { signal }: CallOptions = {}): Promise<string | undefined> {
+    const path = `/v1/unique/${segment(type)}/${segment(name)}`;
+    try {
+      const { body } = await this.#transport.request({ method: "POST", path, body: stringify({ value }), expects: "aggregate_id" }, { signal });
+      return (body as { aggregate_id: string }).aggregate_id;
+    } catch (error) {
+      if (hasCode(error, "aggregate-not-found")) return undefined;
+      throw error;
+    }
   }
 
   /** A pull subscription. */

@@ -125,6 +125,10 @@ export type RejectionOf<Api, T extends string> = Typed<
   Rejection
 >;
 
+/** A type's unique functions. Only the rejections of its public commands list them, so without those any name passes. */
+export type UniqueName<Api, T extends string, Listed = At<Extract<RejectionOf<Api, T>, { code: "value-taken" }>, ["unique"]>> = string &
+  ([Listed] extends [never] ? string : Listed);
+
 /** A rejection by the transaction itself, or by the command at `index`. */
 export type TransactionRejection<Api, N extends string = never> = Typed<
   Api,

@@ -15,7 +15,7 @@ from ._feed import Feeds
 from ._http import Call, Cluster, Reply, Request, segment
 from ._identity import Identity, Token
 from ._io import AsyncIo
-from ._json import Body
+from ._json import Body, encode
 from ._leaders import shard_key_of
 from ._positions import Positions
 from ._query import joined
@@ -110,6 +110,17 @@ class AsyncClient:
 
     def view(self, name: str) -> AsyncView:
         return AsyncView(self._cluster, self._positions, self._feeds, name)
+
+    async def holder(self, aggregate_type: str, name: str, value: str) -> str | None:
+        """The id of the aggregate that has `value`, exactly as the unique function `name` returns it.
+
+        The answer reflects every acknowledged command. It is `None` if no aggregate that the caller may read has the
+        value.
+        """
+        path = f"/v1/unique/{segment(aggregate_type)}/{segment(name)}"
+        request = Request("POST", path, body=encode({"value": value}))
+        result = await Call(self._cluster).fetch(request, lambda reply: str(reply.body["aggregate_id"]))
+        return found(result, "aggregate-not-found")
 
     async def batch(
         self, commands: Iterable[Command], *, lasting: bool = False, resend: bool = False

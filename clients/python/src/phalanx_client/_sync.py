@@ -159,6 +159,7 @@ class Client(_Wrapper[AsyncClient]):
 
     aggregate = _forward(AsyncClient.aggregate, Aggregate)
     view = _forward(AsyncClient.view, View)
+    holder = _blocking(AsyncClient.holder)
     batch = _blocking(AsyncClient.batch)
     batch_transactions = _blocking(AsyncClient.batch_transactions)
     transaction = _blocking(AsyncClient.transaction)

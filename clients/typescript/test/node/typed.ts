@@ -13,6 +13,9 @@ export async function run(urls: string): Promise<void> {
   const [a, b] = [db.aggregate("account", "acme!a"), db.aggregate("account", "acme!b")];
   for (const account of [a, b]) await account.send("OpenAccount", { owner: "ada", currency: "EUR" }, { ifMatch: 0 });
 
+  await db.aggregate("clerk", "cy").send("Hire");
+  same<(string | undefined)[]>([await db.holder("clerk", "badge", "CY"), await db.holder("clerk", "badge", "cy")], ["cy", undefined]);
+
   const deposit = await a.send("Deposit", { amount_cents: 50 }, { state: true, eventData: true, occurredAt: new Date() });
   const stored = deposit.ok ? deposit.events[0] : undefined;
   same<number | undefined>(stored?.type === "MoneyDeposited" ? stored.data?.amount_cents : undefined, 50);
@@ -189,6 +192,8 @@ export async function mistakes(db: Client<Api>, exact: Client<WithBigInt<Api>>, 
   await db.transaction([{ type: "account", id: "a" }]);
   // @ts-expect-error: a command of another type
   const [first] = await db.batch([{ type: "order", id: "o", command: "Deposit", body: { amount_cents: 1 } }]);
+  // @ts-expect-error: the type has no such unique function
+  await db.holder("clerk", "email", "cy@example.com");
   // @ts-expect-error: an unknown outcome is neither true nor false
   void first?.ok;
   // @ts-expect-error: the body of another command

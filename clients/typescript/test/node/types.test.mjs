@@ -10,6 +10,13 @@ import { PACKAGE, TIMEOUT_MS, startNode } from "./harness.mjs";
 
 const SALES = `export default {
   api: 3,
+  aggregates: {
+    clerk: {
+      unique: { badge: (_state, id) => id.toUpperCase() },
+      commands: { Hire: { decide: () => [{ type: "Hired" }] } },
+      events: { Hired: { evolve: (state) => state } },
+    },
+  },
   views: {
     sales: {
       key: "id",
