@@ -234,6 +234,29 @@ fn the_offline_tools_use_the_stored_code_or_a_candidate() {
 }
 
 #[test]
+fn a_later_repair_does_not_change_the_export_of_a_point_or_a_time() {
+    let directory = temp_dir();
+    let url = file_url(&directory.path().join("store"));
+    let node = setup(directory.path(), "original")
+        .set("BACKUP__URL", &url)
+        .start();
+    node.deploy("tally", &fixture("tally"));
+    let time = add_to_all(&node, 1);
+    point(&mut node.client(), "before");
+    let export = |target: &[&str]| phalanx(&[&["export", "--from", &url], target].concat()).ok();
+    let before = export(&["--point", "before"]);
+    assert_eq!(before.matches(r#""data":{"amount":1}"#).count(), IDS.len());
+
+    node.deploy("tally", &tally("tally", SECOND));
+    point(&mut node.client(), "after");
+    assert_eq!(export(&["--point", "before"]), before);
+    assert_eq!(export(&["--to", &time]), before);
+    for target in [&["--point", "after"][..], &[]] {
+        assert_eq!(export(target).matches(r#""by":1"#).count(), IDS.len());
+    }
+}
+
+#[test]
 fn an_export_imports_unchanged_under_a_stricter_schema_and_foreign_events_do_not() {
     // A Standard Schema that refuses amounts below 2, and rewrites the rest to 9.
     const STANDARD: &str = "const json = t.events.Added.schema;
