@@ -354,6 +354,21 @@ impl Cut {
         Ok(records)
     }
 
+    /// The records of module code up to the target. The newest revision among them was active there, and reads every
+    /// record that `next` yields.
+    pub async fn code(&self, store: &Store) -> Result<Vec<Record>, BackupError> {
+        let head = modules::head_stream();
+        let records = self.records_in_shard_of(store, &head, modules::is_code);
+        let home = head.shard_in(&self.manifest.layout());
+        let home = self.sources.get(home as usize);
+        let is_within = |record: &Record| {
+            home.is_some_and(|it| {
+                !it.is_after_point(record.first_position) && !it.is_after_target(record)
+            })
+        };
+        Ok(records.await?.into_iter().take_while(is_within).collect())
+    }
+
     /// The highest known position of any shard, including records that are not restored.
     pub(super) fn highest(&self) -> u64 {
         self.sources.iter().map(Source::highest).max().unwrap_or(0)

@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::{erasure, modules};
+use phalanx_actors::format::erasure;
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::runtime::shapes::Shapes;
 use phalanx_backup::{BackupError, Cut, LeftOut, Store};
@@ -234,13 +234,10 @@ impl Arguments {
     }
 }
 
-/// Loads the newest modules in the backup's timeline, because those can read all of that timeline's events.
+/// Loads the modules that were active at the target, so that a later deployment does not change its export.
 async fn modules_in(store: &Store, target: &TargetArguments) -> Result<Option<Stored>, Failed> {
     let cut = Cut::open(store, &target.target(), target.timeline).await?;
-    let records = cut
-        .records_in_shard_of(store, &modules::head_stream(), modules::is_code)
-        .await?;
-    Ok(Stored::of_records(&records)?)
+    Ok(Stored::of_records(&cut.code(store).await?)?)
 }
 
 fn from_node(url: &str, wanted: &str, out: &mut Output) -> Result<Missing, Failed> {
