@@ -91,6 +91,9 @@ struct History {
     #[arg(long, value_name = "COUNT", default_value_t = 100,
           value_parser = clap::value_parser!(u64).range(1..=PAGE))]
     limit: u64,
+    /// Show the events as they were written, without upcasting
+    #[arg(long)]
+    stored: bool,
 }
 
 #[derive(Debug, Args)]
@@ -191,7 +194,8 @@ impl Get {
 impl History {
     fn run(self) -> ExitCode {
         let (from, limit) = (self.from, self.limit);
-        let path = format!("/events?from_sequence={from}&limit={limit}");
+        let stored = if self.stored { "&stored=true" } else { "" };
+        let path = format!("/events?from_sequence={from}&limit={limit}{stored}");
         let path = self.target.path(&path);
         let (body, link) = match client::get_page(&self.target.url, &path, REQUEST_TIMEOUT) {
             Ok(page) => (Ok(page.body), page.link),

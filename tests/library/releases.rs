@@ -74,6 +74,16 @@ fn splits_and_drops_are_shown_alike_wherever_events_are_shown() {
         (&last["sequence"], &last["part"]),
         (&json!("00000000000000000004"), &json!("2"))
     );
+    let upcast = history.as_array().unwrap();
+    assert!(
+        upcast.iter().all(|event| event["storedversion"] == "1"),
+        "{history}"
+    );
+    let stored = node.read("/v1/aggregates/books/a/events?stored=true");
+    let stored = seen(stored.as_array().unwrap());
+    let types: Vec<&str> = stored.iter().map(|(_, name, _)| name.as_str()).collect();
+    assert_eq!(types, ["Opened", "Paid", "NoteAdded", "Paid"]);
+    assert_eq!(stored[1].2, json!({"amount": 100, "fee": 1}));
     // `at_sequence` counts stored events, not upcast ones.
     for (sequence, total) in [(1, 0), (2, 99), (3, 99), (4, 147)] {
         let past = node.read(&format!("/v1/aggregates/books/a?at_sequence={sequence}"));

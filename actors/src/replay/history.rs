@@ -22,7 +22,16 @@ pub enum At {
     Time(Timestamp),
 }
 
-/// A stored event after upcasting. The parts of a split event are consecutive, and share its sequence number and
+/// How stored events are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventForm {
+    /// In their current versions.
+    Upcast,
+    /// As they were written. No upcaster runs.
+    Stored,
+}
+
+/// A stored event in one [`EventForm`]. The parts of a split event are consecutive, and share its sequence number and
 /// position.
 #[derive(Debug, Clone)]
 pub struct RecordedEvent {
@@ -36,6 +45,8 @@ pub struct RecordedEvent {
     pub time: Timestamp,
     /// The schema version of `data`.
     pub schema_version: u16,
+    /// If an upcaster made this event, the version of the stored one.
+    pub stored_version: Option<u16>,
     /// Its fields as JSON.
     pub data: Box<RawValue>,
     /// The name of the command that caused the event.

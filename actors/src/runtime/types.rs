@@ -4,6 +4,7 @@
 mod calls;
 #[doc(hidden)]
 pub mod complaint;
+mod contents;
 pub(crate) mod decider;
 mod description;
 mod erased;
@@ -41,7 +42,7 @@ use crate::format::record::Record;
 use crate::format::shape::unread::Unread;
 use crate::modules::{Converter, Scripted};
 use crate::replay::fold::guarded;
-use crate::replay::history::RecordedEvent;
+use crate::replay::history::{EventForm, RecordedEvent};
 use crate::replay::import::StreamImport;
 use crate::replay::ports::{Journal, JournalError};
 use crate::replay::refresh::{SnapshotRefresh, Target};
@@ -335,8 +336,19 @@ impl TypeRegistry {
         shard: ShardId,
         record: &Record,
     ) -> Result<Vec<RecordedEvent>, RuleError> {
+        self.read_events_as(shard, record, EventForm::Upcast)
+    }
+
+    /// [`Self::read_events`] in either form.
+    #[doc(hidden)]
+    pub fn read_events_as(
+        &self,
+        shard: ShardId,
+        record: &Record,
+        form: EventForm,
+    ) -> Result<Vec<RecordedEvent>, RuleError> {
         match self.erased(record.stream.aggregate_type()) {
-            Some(known) => known.events(shard, record, 0),
+            Some(known) => known.events(shard, record, 0, form),
             None => Ok(Vec::new()),
         }
     }

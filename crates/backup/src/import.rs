@@ -72,6 +72,11 @@ pub enum EventError {
     Syntax(#[from] SyntaxError),
     #[error("`specversion` must be \"1.0\"")]
     SpecVersion,
+    #[error(
+        "it comes from `export --stored`, and importing it would undo what upcasters have corrected; export again \
+         without --stored"
+    )]
+    AsStored,
     #[error("it has both `data` and `data_base64`")]
     TwoData,
     #[error("`data_base64` is not base64: {0}")]
@@ -273,6 +278,9 @@ impl Importer<'_> {
         next_position: impl FnOnce(&StreamName) -> u64,
     ) -> Result<Option<Record>, EventError> {
         let name = event.stream(self.types)?;
+        if event.is_as_stored() {
+            return Err(EventError::AsStored);
+        }
         event.check_versions(self.types, name.aggregate_type())?;
         let stream = stream_of(&mut self.streams, self.types, &name)?;
         if let Some(subject) = text(event.subject) {

@@ -39,7 +39,7 @@ use phalanx_actors::layout::Layout;
 use phalanx_actors::metadata;
 use phalanx_actors::modules::Revisions;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
+use phalanx_actors::replay::history::{At, Compared, Comparison, EventForm, HistoryPage};
 use phalanx_actors::request::{Answer, Failure, FailureKind, StateView};
 use phalanx_actors::runtime::admission::Permit;
 use phalanx_actors::runtime::audience::Audience;
@@ -63,6 +63,9 @@ use self::writes::Write;
 #[doc(hidden)]
 pub use self::writes::command_request;
 use super::protocol::{OperationRef, OperationResult, PAGE_BYTES, Reply, history_weight};
+
+/// The format of the first release whose members exchange stored events, and the stored versions of upcast ones.
+const STORED_EVENTS_FORMAT: u32 = 7;
 
 /// The router's timeouts and limits.
 #[derive(Debug, Clone, Copy)]
@@ -308,9 +311,24 @@ impl Router {
     ///
     /// # Errors
     /// When no leader is reachable, or its storage fails.
-    pub async fn history(
+    pub fn history(
         &self,
         stream: &StreamName,
+        from_sequence: u64,
+        limit: usize,
+        max_bytes: usize,
+        within: Duration,
+    ) -> impl Future<Output = Result<HistoryPage, Failure>> {
+        let form = EventForm::Upcast;
+        self.history_as(stream, form, from_sequence, limit, max_bytes, within)
+    }
+
+    /// [`Self::history`] in either form.
+    #[doc(hidden)]
+    pub async fn history_as(
+        &self,
+        stream: &StreamName,
+        form: EventForm,
         from_sequence: u64,
         limit: usize,
         max_bytes: usize,
@@ -318,8 +336,13 @@ impl Router {
     ) -> Result<HistoryPage, Failure> {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
-            return model.history(stream, from_sequence, limit, max_bytes).await;
+            return model
+                .history_as(stream, form, from_sequence, limit, max_bytes)
+                .await;
         };
+        if form == EventForm::Stored {
+            self.require_format(STORED_EVENTS_FORMAT, "reading events as they were stored")?;
+        }
         let span = Span::from_now(within);
         let mut all = HistoryPage::default();
         let mut bytes = 0;
@@ -328,6 +351,7 @@ impl Router {
             let operation = OperationRef::History {
                 from_sequence,
                 limit: limit - all.events.len(),
+                form,
             };
             let attempts = ForwardingAttempts::new(self, cluster, stream, operation, span);
             let Reply::History(page) = self.follow(attempts, operation, false).await.0? else {
@@ -496,13 +520,16 @@ impl Router {
             OperationRef::History {
                 from_sequence,
                 limit,
+                form,
             } => {
-                let page = Box::pin(model.history(stream, from_sequence, limit, PAGE_BYTES));
+                let page =
+                    Box::pin(model.history_as(stream, form, from_sequence, limit, PAGE_BYTES));
                 let mut page = truncate_page(page.await?);
                 // A member of the last release may be asking, and could not read the versions.
                 if model.require_format(metadata::FORMAT, "a history").is_err() {
                     for event in &mut page.events {
                         event.module_version = None;
+                        event.stored_version = None;
                     }
                 }
                 Ok(Reply::History(page))

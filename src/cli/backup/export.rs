@@ -13,6 +13,7 @@ use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure;
+use phalanx_actors::replay::history::EventForm;
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::runtime::shapes::Shapes;
 use phalanx_backup::{BackupError, Cut, LeftOut, Store};
@@ -63,6 +64,9 @@ pub(crate) struct Arguments {
     /// Export only this aggregate type; repeatable
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
+    /// Export the events as they were written, without upcasting; `import` refuses such a file
+    #[arg(long)]
+    stored: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -169,7 +173,7 @@ impl Arguments {
                 Err(code) => return code,
             }
         } else {
-            from_node(&self.node.url, &wanted, &mut out).map_err(Stopped::Failed)
+            from_node(&self.node.url, &wanted, self.stored, &mut out).map_err(Stopped::Failed)
         };
         out.finish();
         match done {
@@ -208,7 +212,11 @@ impl Arguments {
         };
         let (types, _) = code::load(node, &limits, stored, &[])?;
         let (url, shapes) = (PublicUrl::default(), types.get().shapes());
-        let exporter = Exporter::new(types.get(), wanted, url.as_str());
+        let form = match self.stored {
+            true => EventForm::Stored,
+            false => EventForm::Upcast,
+        };
+        let exporter = Exporter::new(types.get(), wanted, url.as_str(), form);
         let exporter = exporter.map_err(|error| output::unusable(&error))?;
         if let Some(data_dir) = &self.data_dir {
             let export = match self.allow_loss {
@@ -240,10 +248,16 @@ async fn modules_in(store: &Store, target: &TargetArguments) -> Result<Option<St
     Ok(Stored::of_records(&cut.code(store).await?)?)
 }
 
-fn from_node(url: &str, wanted: &str, out: &mut Output) -> Result<Missing, Failed> {
+fn from_node(
+    url: &str,
+    wanted: &str,
+    is_stored: bool,
+    out: &mut Output,
+) -> Result<Missing, Failed> {
     let mut omitted = Some(Omitted::default());
     let wanted = utf8_percent_encode(wanted, NON_ALPHANUMERIC);
-    let mut query = format!("aggregate_type={wanted}");
+    let stored = if is_stored { "&stored=true" } else { "" };
+    let mut query = format!("aggregate_type={wanted}{stored}");
     loop {
         let page = get_page(url, &format!("/v1/export?{query}"))?;
         out.write(&page.body)?;

@@ -55,6 +55,7 @@ mod sent_transactions;
 mod shared_rows;
 mod shortcuts;
 mod state_limit;
+mod stored_events;
 mod stores;
 mod tables;
 mod third_api;

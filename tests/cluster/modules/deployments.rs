@@ -224,6 +224,28 @@ fn a_put_that_hung_at_a_stopped_node_does_not_revive_a_withdrawn_version() {
 }
 
 #[test]
+fn every_node_shows_a_repaired_event_in_both_forms() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    cluster.start_all();
+    deploy(&cluster, 1, "tally", &tally("tally", 900, ""));
+    assert_decided_by(&cluster, 1, "tally", 900);
+    let read = Request::get("/v1/aggregates/tally/a");
+    cluster.wait_newest_format(&read.header("Phalanx-Justification", "operator"));
+    let repair = "const t = m.aggregates.tally;
+        t.stateVersion = 2;
+        Object.assign(t.events.Added, {version: 2, upcast: {1: it => ({amount: it.amount / 100})}});";
+    deploy(&cluster, 1, "tally", &tally("tally", 9, repair));
+    for node in 1..=3 {
+        let upcast = get(&cluster, node, "/v1/aggregates/tally/a/events");
+        assert_eq!(upcast[0]["data"], json!({"amount": 9}), "node {node}");
+        assert_eq!(upcast[0]["storedversion"], "1", "node {node}");
+        let stored = get(&cluster, node, "/v1/aggregates/tally/a/events?stored=true");
+        assert_eq!(stored[0]["data"], json!({"amount": 900}), "node {node}");
+    }
+}
+
+#[test]
 fn new_source_waits_until_every_member_knows_its_runtime() {
     if harness::build::lacks_failpoints("a deployment behind the format gate") {
         return;
@@ -243,6 +265,10 @@ fn new_source_waits_until_every_member_knows_its_runtime() {
         "{}",
         refused.text()
     );
+    // Nor is a leader that may be old asked for stored events.
+    let stored = Request::get("/v1/aggregates/account/a/events?stored=true");
+    let refused = cluster.send_once(1, &stored).text();
+    assert!(refused.contains("upgrade the other members"), "{refused}");
 
     cluster.stop(3);
     cluster.setups[2] = upgraded;

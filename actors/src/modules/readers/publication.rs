@@ -17,6 +17,7 @@ use crate::modules::module::{Code, InvalidModule, VariantSchemas, describe_varia
 use crate::modules::names::intern;
 use crate::modules::request::{EventRef, NewEvent, Request, ScriptError, ScriptMeta, read_reply};
 use crate::replay::fold::LoadError;
+use crate::replay::history::EventForm;
 use crate::replay::ports::{BoxFuture, Journal};
 use crate::replay::rules::DynState;
 use crate::replay::states::StatesAfter;
@@ -198,7 +199,7 @@ impl JsonMapping for Mapping {
         Box::pin(async move {
             let (manifest, stream, sequence) =
                 (self.code.manifest(), &record.stream, record.first_sequence);
-            let events = self.source.events(shard, record, 0);
+            let events = self.source.events(shard, record, 0, EventForm::Upcast);
             let events = events.map_err(|error| LoadError::of_code(sequence, error))?;
             let states = match manifest.with_state {
                 true => Some((self.source.states_after(journal, shard, record, state)).await?),

@@ -11,7 +11,7 @@ use crate::api::request::{Answer, Failure, FailureKind, StateView};
 use crate::format::erasure::is_erased;
 use crate::modules::not_installed;
 use crate::replay::fold::LoadError;
-use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
+use crate::replay::history::{At, Compared, Comparison, EventForm, HistoryPage, RecordedEvent};
 use crate::replay::ports::{self, JournalError};
 use crate::runtime::admission::{Access, Charge, Permit};
 use crate::runtime::audience::Audience;
@@ -34,9 +34,22 @@ impl CommandModel {
     /// # Errors
     /// When the aggregate is [erased](Failure::is_erased), the node is overloaded, the shard is not served here
     /// or its storage fails.
-    pub async fn history(
+    pub fn history(
         &self,
         stream: &StreamName,
+        from_sequence: u64,
+        limit: usize,
+        max_bytes: usize,
+    ) -> impl Future<Output = Result<HistoryPage, Failure>> {
+        self.history_as(stream, EventForm::Upcast, from_sequence, limit, max_bytes)
+    }
+
+    /// [`Self::history`] in either form.
+    #[doc(hidden)]
+    pub async fn history_as(
+        &self,
+        stream: &StreamName,
+        form: EventForm,
         from_sequence: u64,
         limit: usize,
         max_bytes: usize,
@@ -47,7 +60,7 @@ impl CommandModel {
             .read_barrier(stream, access, 0, Visibility::Acknowledged)
             .await?;
         let page = self.page(
-            &erased,
+            (&**erased, form),
             &shard_term,
             stream,
             from_sequence,
@@ -59,7 +72,7 @@ impl CommandModel {
 
     async fn page(
         &self,
-        erased: &ErasedType,
+        (erased, form): (&ErasedType, EventForm),
         shard_term: &ShardTerm,
         stream: &StreamName,
         from_sequence: u64,
@@ -97,7 +110,7 @@ impl CommandModel {
                     page.next_sequence = Some(next);
                     return Ok(page);
                 }
-                let read = erased.events(shard, record, next).map_err(|reason| {
+                let read = erased.events(shard, record, next, form).map_err(|reason| {
                     if !self.revisions().can_read(record) {
                         return not_installed();
                     }

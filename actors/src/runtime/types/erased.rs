@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use ractor::ActorCell;
 use tokio::sync::oneshot;
 
+use super::contents;
 use super::{CommandSchemas, SchemaError, Sender, TypeDescription, VariantDescription};
 use crate::api::effects::guard::{Guard, GuardError, Stop};
 use crate::api::names::{Position, ShardId, StreamName};
@@ -23,7 +24,7 @@ use crate::modules;
 use crate::replay::cache::{self, FoldCache, SharedState};
 use crate::replay::compare;
 use crate::replay::fold::{self, Bound, LoadError};
-use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
+use crate::replay::history::{At, Compared, Comparison, EventForm, RecordedEvent};
 use crate::replay::import::StreamImport;
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
@@ -287,19 +288,17 @@ impl ErasedType {
         shard: ShardId,
         record: &crate::format::record::Record,
         from: u64,
+        form: EventForm,
     ) -> Result<Vec<RecordedEvent>, RuleError> {
-        fold::guarded_rules(|| recorded_events(&*self.rules, shard, record, from))
+        fold::guarded_rules(|| recorded_events(&*self.rules, shard, record, from, form))
     }
 
     pub(crate) fn reads_in_engine(&self, record: &crate::format::record::Record) -> bool {
         let rules = &*self.rules;
-        let is_outdated = |(name, version): (&'static str, u16)| {
-            version != rules.event_version(name) || !rules.event_names().contains(&name)
-        };
         rules.is_module()
             && RecordView::open(&record.bytes).is_ok_and(|view| {
                 let mut events = view.events().map_while(Result::ok);
-                events.any(|event| rules.identify(&event).is_some_and(is_outdated))
+                events.any(|event| contents::is_outdated(rules, &event))
             })
     }
 
@@ -430,30 +429,26 @@ fn recorded_events(
     shard: ShardId,
     record: &crate::format::record::Record,
     from: u64,
+    form: EventForm,
 ) -> Result<Vec<RecordedEvent>, RuleError> {
     let view = RecordView::open(&record.bytes)?;
-    let events = rules.decode_all(&view)?;
+    let events = contents::of(rules, record, &view, from, form)?;
     let circumstances = view.metadata()?;
     let module_version = rules.module_version(&view);
     let cause = view.effects()?.cause;
     let causation_id = cause.as_ref().map_or(view.head.key, |c| &c.event_id);
-    let numbered = (record.first_sequence..).zip(record.first_position..);
-    numbered
-        .zip(&events)
-        .filter(|((sequence, _), _)| *sequence >= from)
-        .flat_map(|(numbers, upcast)| upcast.events().iter().map(move |event| (numbers, event)))
-        .map(|((sequence_number, number), event)| {
-            let event_type = rules.event_name(event);
-            let event_type =
-                event_type.ok_or_else(|| RuleError::new("an event must be an enum"))?;
-            let data = rules.event_data(event, event_type)?;
-            Ok(RecordedEvent {
-                event_type: event_type.into(),
-                sequence_number,
+    let recorded = events
+        .into_iter()
+        .map(|event| {
+            let number = record.first_position + event.offset;
+            RecordedEvent {
+                event_type: event.event_type.into(),
+                sequence_number: record.first_sequence + event.offset,
                 position: Position { shard, number },
                 time: Timestamp::from_microsecond(view.head.time_us).unwrap_or_default(),
-                schema_version: rules.event_version(event_type),
-                data,
+                schema_version: event.schema_version,
+                stored_version: event.stored_version,
+                data: event.data,
                 command: view.head.command.to_owned(),
                 causation_id: causation_id.to_owned(),
                 correlation_id: correlation_id(&view.head, cause.as_ref()).to_owned(),
@@ -462,9 +457,10 @@ fn recorded_events(
                 occurred_at: circumstances.occurred_at(),
                 metadata: circumstances.pairs.into(),
                 module_version,
-            })
+            }
         })
-        .collect()
+        .collect();
+    Ok(recorded)
 }
 
 pub(crate) type AnswerReceiver = oneshot::Receiver<Answer>;

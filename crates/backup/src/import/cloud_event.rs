@@ -40,6 +40,8 @@ pub(super) struct CloudEvent<'a> {
     position: Option<&'a RawValue>,
     #[serde(borrow)]
     moduleruntime: Option<&'a RawValue>,
+    #[serde(borrow)]
+    stored: Option<&'a RawValue>,
     pub(super) occurredat: Option<String>,
     pub(super) command: Option<String>,
     pub(super) causationid: Option<String>,
@@ -101,6 +103,11 @@ impl<'a> CloudEvent<'a> {
             .strip_prefix("/v1/aggregates/")?
             .split_once('/')?;
         (self.moduleruntime.is_none() && self.is_exported()).then_some(kind)
+    }
+
+    /// Whether Phalanx exported this event without upcasting. Another store's `stored` means something else.
+    pub(super) fn is_as_stored(&self) -> bool {
+        self.source.starts_with("/v1/aggregates/") && text(self.stored).as_deref() == Some("true")
     }
 
     /// The event version in `dataschema`, if that attribute has the form that Phalanx exports.

@@ -51,6 +51,7 @@ fn recorded() -> RecordedEvent {
         },
         time: Timestamp::from_microsecond(1_700_000_000_000_005).unwrap(),
         schema_version: 2,
+        stored_version: None,
         data: raw("{\"amount_cents\":5}"),
         command: String::new(),
         causation_id: "cause".to_owned(),

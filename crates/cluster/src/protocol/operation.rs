@@ -1,7 +1,7 @@
 //! The node's internal types for stream requests and their replies. A new kind of request is a variant here.
 
 use phalanx_actors::names::StreamName;
-use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
+use phalanx_actors::replay::history::{At, Compared, Comparison, EventForm, HistoryPage};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest};
 use phalanx_actors::runtime::admission::Access;
 use phalanx_actors::runtime::audience::Audience;
@@ -25,6 +25,8 @@ pub(crate) enum OperationRef<'a> {
         from_sequence: u64,
         /// The maximum number of events.
         limit: usize,
+        /// Whether the events are upcast.
+        form: EventForm,
     },
     /// Read a past state.
     Past(At),
@@ -106,6 +108,8 @@ pub(crate) enum Operation {
         from_sequence: u64,
         /// The maximum number of events.
         limit: usize,
+        /// Whether the events are upcast.
+        form: EventForm,
     },
     /// See [`OperationRef::Past`].
     Past(At),
@@ -124,9 +128,11 @@ impl Operation {
             Self::History {
                 from_sequence,
                 limit,
+                form,
             } => OperationRef::History {
                 from_sequence: *from_sequence,
                 limit: *limit,
+                form: *form,
             },
             Self::Past(at) => OperationRef::Past(*at),
             Self::Compare(comparison) => OperationRef::Compare(comparison),

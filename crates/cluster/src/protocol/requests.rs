@@ -10,7 +10,7 @@ use phalanx_actors::format::effects::EffectId;
 use phalanx_actors::format::lasting::Cause;
 use phalanx_actors::metadata::{Metadata, MetadataBuf};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::replay::history::{At, Comparison};
+use phalanx_actors::replay::history::{At, Comparison, EventForm};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,9 @@ use super::{Operation, OperationRef, RequestHeader, WireError, open, seal};
 
 /// The first character of a [`PackedKey`]. Every transport rejects it in clients' keys.
 const PACKED_KEY_MARKER: char = '\0';
+
+/// The body of a request for a history as it was stored. Since protocol 12.
+const STORED_FORM: &[u8] = &[1];
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Head<'a> {
@@ -38,6 +41,7 @@ enum What<'a> {
     #[serde(borrow)]
     Command(Command<'a>),
     Read,
+    /// Has no body, or [`STORED_FORM`].
     History {
         from_sequence: u64,
         limit: u32,
@@ -228,13 +232,17 @@ pub(crate) fn encode(
         OperationRef::History {
             from_sequence,
             limit,
+            form,
         } => {
             let limit = u32::try_from(limit).unwrap_or(u32::MAX);
             let what = What::History {
                 from_sequence,
                 limit,
             };
-            (what, &[][..])
+            match form {
+                EventForm::Upcast => (what, &[][..]),
+                EventForm::Stored => (what, STORED_FORM),
+            }
         }
         OperationRef::Past(At::Sequence(sequence)) => (What::AtSequence(sequence), &[][..]),
         OperationRef::Past(At::Time(time)) => {
@@ -352,7 +360,8 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
             | What::Hypothetical
             | What::ClientRead(_)
     );
-    if !rest.is_empty() && !has_body {
+    let is_stored = matches!(head.what, What::History { .. }) && rest == STORED_FORM;
+    if !rest.is_empty() && !has_body && !is_stored {
         return Err(WireError::Impossible { what: "length" });
     }
     let body = || message.slice(HEADER_LEN + payload.len() - rest.len()..);
@@ -414,6 +423,10 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
         } => Operation::History {
             from_sequence,
             limit: usize::try_from(limit).unwrap_or(usize::MAX),
+            form: match is_stored {
+                true => EventForm::Stored,
+                false => EventForm::Upcast,
+            },
         },
         What::AtSequence(sequence) => Operation::Past(At::Sequence(sequence)),
         What::AtTime { second, nanosecond } => Operation::Past(At::Time(

@@ -69,7 +69,7 @@ enum What<'a> {
         #[serde(borrow)]
         events: Vec<Event<'a>>,
     },
-    /// A history with each command's name and origin.
+    /// A history with each command's name and origin. Its [`stored_versions`] may follow the message.
     HistoryWith {
         #[serde(borrow)]
         events: Vec<RecordedWith<'a>>,
@@ -272,8 +272,18 @@ pub(crate) fn encode(node: NodeId, reply: &Reply) -> Result<Bytes, WireError> {
     };
     let message = Message { node, what };
     seal(ValueType::Said, 128 + capacity, |out| {
-        codec::append(out, &message)
+        codec::append(out, &message)?;
+        stored_versions(reply).map_or(Ok(()), |versions| codec::append(out, &versions))
     })
+}
+
+/// The stored version of each event of a history, if any of them is upcast. Since protocol 12.
+fn stored_versions(reply: &Reply) -> Option<Vec<Option<u16>>> {
+    let Reply::History(page) = reply else {
+        return None;
+    };
+    let versions: Vec<_> = page.events.iter().map(|it| it.stored_version).collect();
+    versions.iter().any(Option::is_some).then_some(versions)
 }
 
 /// An event's approximate size in a history page, in bytes.
@@ -429,10 +439,18 @@ fn recorded_with_metadata(event: &RecordedEvent) -> RecordedWithMetadata<'_> {
 pub(crate) fn decode(stream: &StreamName, message: &[u8]) -> Result<(NodeId, Reply), WireError> {
     let payload = open(ValueType::Said, message)?;
     let (message, rest): (Message<'_>, _) = codec::take_borrowed(payload)?;
-    if !rest.is_empty() {
-        return Err(WireError::Impossible { what: "length" });
+    let mut reply = to_reply(stream, message.what)?;
+    match &mut reply {
+        _ if rest.is_empty() => {}
+        Reply::History(page) => {
+            let versions: Vec<Option<u16>> = codec::from_bytes(rest)?;
+            for (event, version) in page.events.iter_mut().zip(versions) {
+                event.stored_version = version;
+            }
+        }
+        _ => return Err(WireError::Impossible { what: "length" }),
     }
-    Ok((message.node, to_reply(stream, message.what)?))
+    Ok((message.node, reply))
 }
 
 fn to_reply(stream: &StreamName, what: What<'_>) -> Result<Reply, WireError> {
@@ -554,6 +572,7 @@ fn to_recorded(event: &Recorded<'_>) -> Result<RecordedEvent, WireError> {
         time: Timestamp::from_microsecond(event.time_us)
             .map_err(|_| WireError::Impossible { what: "time" })?,
         schema_version: event.schema_version,
+        stored_version: None,
         data: json(event.data)?,
         command: String::new(),
         causation_id: event.causation_id.to_owned(),

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::format::codec::{self, ValueType};
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
+use phalanx_actors::replay::history::{
+    At, Compared, Comparison, EventForm, HistoryPage, RecordedEvent,
+};
 use phalanx_actors::request::{
     Accepted, Answer, CommandRequest, EventView, Failure, FailureKind, Origin, Precondition,
     StateView,
@@ -95,9 +97,15 @@ fn asked() -> impl Strategy<Value = Operation> {
     prop_oneof![
         command().prop_map(Operation::Command),
         Just(Operation::Read),
-        (any::<u64>(), any::<u32>()).prop_map(|(from_sequence, limit)| Operation::History {
-            from_sequence,
-            limit: limit as usize,
+        any::<(u64, u32, bool)>().prop_map(|(from_sequence, limit, is_stored)| {
+            Operation::History {
+                from_sequence,
+                limit: limit as usize,
+                form: match is_stored {
+                    true => EventForm::Stored,
+                    false => EventForm::Upcast,
+                },
+            }
         }),
         any::<u64>().prop_map(|sequence| Operation::Past(At::Sequence(sequence))),
         time().prop_map(|time| Operation::Past(At::Time(time))),
@@ -199,7 +207,7 @@ fn recorded() -> impl Strategy<Value = RecordedEvent> {
         any::<u64>(),
         position(),
         -60_000_000_000_000_000_i64..200_000_000_000_000_000,
-        any::<u16>(),
+        any::<(u16, Option<u16>)>(),
         raw(),
         texts,
         option::of(moment()),
@@ -210,7 +218,7 @@ fn recorded() -> impl Strategy<Value = RecordedEvent> {
                 sequence_number,
                 position,
                 time_us,
-                schema_version,
+                (schema_version, stored_version),
                 data,
                 texts,
                 occurred_at,
@@ -221,6 +229,7 @@ fn recorded() -> impl Strategy<Value = RecordedEvent> {
                     position,
                     time: Timestamp::from_microsecond(time_us).unwrap(),
                     schema_version,
+                    stored_version,
                     data,
                     command: texts.4,
                     causation_id: texts.0,

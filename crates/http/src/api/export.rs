@@ -15,14 +15,16 @@ use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::modules::RuleError;
 use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::replay::history::parts;
+use phalanx_actors::replay::history::{EventForm, parts};
 use phalanx_actors::replay::ports::FeedCursor;
 use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::omitted::{Omitted, OmittedCounter};
 use super::access::{EventFilter, raw_events};
-use super::aggregates::history::put_event;
+use super::aggregates::history::{
+    event_form, form_in_link, mark_form, put_event, stored_parameter,
+};
 use super::app::App;
 use super::effects;
 use super::positions::{require_reached, require_resumable};
@@ -61,6 +63,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 ),
                 query("after", from_link, string()),
                 query("until", from_link, at_least(0)),
+                stored_parameter(),
             ])
             // No media type is declared, because client generators drop NDJSON responses.
             .response(Response::new(
@@ -99,6 +102,7 @@ pub struct Exporter<'a> {
     wanted: Vec<&'a str>,
     /// The base URL of each event's `dataschema` attribute.
     url: &'a str,
+    form: EventForm,
 }
 
 impl<'a> Exporter<'a> {
@@ -107,16 +111,22 @@ impl<'a> Exporter<'a> {
         types: &'a TypeRegistry,
         wanted: &'a str,
         url: &'a str,
+        form: EventForm,
     ) -> Result<Self, ExportError> {
         let wanted = wanted.split(',').map(str::trim);
         let wanted: Vec<&str> = wanted.filter(|kind| !kind.is_empty()).collect();
         match wanted.iter().find(|kind| types.get(kind).is_none()) {
             Some(unknown) => Err(ExportError::UnknownFilter((*unknown).to_owned())),
-            None => Ok(Self { types, wanted, url }),
+            None => Ok(Self {
+                types,
+                wanted,
+                url,
+                form,
+            }),
         }
     }
 
-    /// Appends one line per event of the record, after upcasting.
+    /// Appends one line per event of the record.
     pub fn put(
         &self,
         out: &mut BytesMut,
@@ -130,7 +140,7 @@ impl<'a> Exporter<'a> {
         if self.types.get(kind).is_none() {
             return Err(ExportError::UnknownType(stream.clone()));
         }
-        let events = self.types.read_events(shard, record);
+        let events = self.types.read_events_as(shard, record, self.form);
         let events = events.map_err(|reason| ExportError::Unreadable {
             stream: stream.clone(),
             reason,
@@ -138,6 +148,7 @@ impl<'a> Exporter<'a> {
         let runtime = self.types.runtime_of(kind).filter(|it| *it > 1);
         for (part, event) in parts(&events) {
             put_event(out, self.url, stream, event, part);
+            mark_form(out, self.form);
             if let Some(runtime) = runtime {
                 // Reopen the object. An import gives the type's module this runtime again.
                 out.truncate(out.len() - 1);
@@ -157,13 +168,17 @@ impl<'a> Exporter<'a> {
 
 /// Answers with one page, which may be empty although more follow.
 async fn page(State(app): AppState, head: request::Parts) -> Answered {
-    let names = ["aggregate_type", "after", "until"];
-    let [wanted, after, until] = query::parse(head.uri.query(), names)?;
+    let names = ["aggregate_type", "after", "until", "stored"];
+    let [wanted, after, until, stored] = query::parse(head.uri.query(), names)?;
+    let form = event_form(stored.as_deref())?;
     let wanted = wanted.as_deref().unwrap_or_default();
     let types = app.router.current_types();
     let newer_types;
-    let mut exporter = Exporter::new(&types, wanted, app.public_url.as_str())
+    let mut exporter = Exporter::new(&types, wanted, app.public_url.as_str(), form)
         .map_err(|error| Problem::query("aggregate_type", error.to_string()).by_local_modules())?;
+    if form == EventForm::Stored {
+        raw_events::require_stored(&app, &head, &exporter.wanted).await?;
+    }
     let mut ids = EventFilter::new(&head, &exporter.wanted);
     let shards = app.router.shards();
     let after = after.as_deref().unwrap_or("0:0").parse::<Position>().ok();
@@ -241,8 +256,8 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
             all if all.is_empty() => all,
             some => format!("&aggregate_type={some}"),
         };
-        let prefix = app.public_url.path();
-        let link = format!("<{prefix}/v1/export?after={next}{filter}>; rel=\"next\"");
+        let (prefix, stored) = (app.public_url.path(), form_in_link(form));
+        let link = format!("<{prefix}/v1/export?after={next}{filter}{stored}>; rel=\"next\"");
         let link = HeaderValue::try_from(link);
         let link = link.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
         reply.headers_mut().insert(LINK, link);

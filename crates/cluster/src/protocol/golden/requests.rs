@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::presentation::Identity;
-use phalanx_actors::replay::history::{At, Comparison};
+use phalanx_actors::replay::history::{At, Comparison, EventForm};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use phalanx_actors::runtime::audience::Audience;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
@@ -40,6 +40,7 @@ fn plain() -> Vec<Operation> {
         Operation::History {
             from_sequence: 7,
             limit: 100,
+            form: EventForm::Upcast,
         },
         Operation::Past(At::Sequence(7)),
         Operation::Past(At::Time(Timestamp::new(1_700_000_000, 5).unwrap())),
@@ -118,6 +119,19 @@ fn reads_keep_their_bytes_and_every_short_form_of_a_command_is_read() {
             assert_pinned(&name, &sent);
         }
     }
+}
+
+#[test]
+fn a_read_of_stored_events_keeps_its_bytes() {
+    let sent = Operation::History {
+        from_sequence: 7,
+        limit: 100,
+        form: EventForm::Stored,
+    };
+    let mut golden = Golden::version(12);
+    let written = encode_operation(&header(), sent.borrowed()).unwrap();
+    assert_reads_as(&golden.check("question.stored", &written), &sent);
+    golden.end();
 }
 
 #[test]

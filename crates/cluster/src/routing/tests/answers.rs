@@ -99,6 +99,7 @@ fn a_page_never_ends_between_the_parts_of_one_stored_event() {
         },
         time: jiff::Timestamp::UNIX_EPOCH,
         schema_version: 1,
+        stored_version: None,
         data: serde_json::value::to_raw_value(&"x".repeat(PAGE_BYTES / 4)).unwrap(),
         command: String::new(),
         causation_id: String::new(),

@@ -90,6 +90,24 @@ pub(crate) fn require(app: &App, parts: &request::Parts) -> Result<(), Box<Probl
     caller(parts).map_or(Ok(()), |caller| check(app, caller, parts))
 }
 
+/// Authorizes reading the events of these types as they were stored. An empty list stands for all. An upcaster may have
+/// removed what an aggregate's own user must not see, so `history:` for only some ids is not enough.
+///
+/// # Errors
+/// 403 that names the `history:` permission.
+pub(crate) async fn require_stored(
+    app: &App,
+    parts: &request::Parts,
+    types: &[&str],
+) -> Result<(), Box<Problem>> {
+    let types = if types.is_empty() { &["*"][..] } else { types };
+    let check = |parts: &request::Parts| {
+        let mut needs = types.iter().map(|kind| Need::History(kind, None));
+        needs.try_for_each(|need| super::require(app, parts, need))
+    };
+    claims::decide(app, parts, check).await.map(drop)
+}
+
 /// Ends an event stream once a deployment has added a `present` that [`check`] would refuse it for. Each chunk is checked
 /// after it is made, so the client misses nothing: it resumes from its last id, and gets the 403.
 pub(super) fn guard(

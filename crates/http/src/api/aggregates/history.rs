@@ -5,18 +5,18 @@
 use axum::Extension;
 use axum::extract::State;
 use bytes::{BufMut, BytesMut};
-use http::Uri;
 use http::header::LINK;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::metadata::ATTRIBUTE_PREFIX;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::replay::history::{At, HistoryPage, RecordedEvent, parts};
+use phalanx_actors::replay::history::{At, EventForm, HistoryPage, RecordedEvent, parts};
 use phalanx_base::settings::values::public_url::id_in_url;
 use phalanx_cluster::listing;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::erasure::refuse_erased;
 use crate::api::Endpoint;
+use crate::api::access::raw_events;
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
 use crate::request::query;
@@ -53,19 +53,47 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 query("from_sequence", from, at_least(1)),
                 query("order", "`desc` starts at the newest event.", orders),
                 limit(DEFAULT_LIMIT),
+                stored_parameter(),
             ])
             .response(page)
             .problems(&[400, 404, 410, 500, 503]),
     ]
 }
 
+pub(crate) fn stored_parameter() -> Value {
+    let description = "Gives the events as they were written, without upcasting, so they may not fit the current \
+        schemas. Needs `history:` for all ids of the type.";
+    query("stored", description, json!({"type": "boolean"}))
+}
+
+/// Reads the query parameter `stored`.
+pub(crate) fn event_form(stored: Option<&str>) -> Result<EventForm, Problem> {
+    match stored.map_or(Ok(false), |value| query::boolean("stored", value))? {
+        true => Ok(EventForm::Stored),
+        false => Ok(EventForm::Upcast),
+    }
+}
+
+/// What a link to the next page adds to its query, to keep the form.
+pub(crate) fn form_in_link(form: EventForm) -> &'static str {
+    match form {
+        EventForm::Stored => "&stored=true",
+        EventForm::Upcast => "",
+    }
+}
+
 async fn answer(
     State(app): AppState,
     Extension(connection): Connection,
     AggregatePath(stream): AggregatePath,
-    uri: Uri,
+    head: request::Parts,
 ) -> Answered {
-    let [from, limit, order] = query::parse(uri.query(), ["from_sequence", "limit", "order"])?;
+    let names = ["from_sequence", "limit", "order", "stored"];
+    let [from, limit, order, stored] = query::parse(head.uri.query(), names)?;
+    let form = event_form(stored.as_deref())?;
+    if form == EventForm::Stored {
+        raw_events::require_stored(&app, &head, &[stream.aggregate_type()]).await?;
+    }
     let descends = match order {
         Some(order) if order.eq_ignore_ascii_case("desc") => true,
         Some(order) if !order.eq_ignore_ascii_case("asc") => {
@@ -87,19 +115,24 @@ async fn answer(
     let mut timer = connection.borrow_timer();
     let time = app.limits.request_timeout();
     let read = if descends {
-        let read = Box::pin(read_back(&app, &stream, from, limit));
+        let read = Box::pin(read_back(&app, &stream, form, from, limit));
         timer.within(time, read).await
     } else {
-        timer.within(time, read(&app, &stream, from, count)).await
+        timer
+            .within(time, read(&app, &stream, form, from, count))
+            .await
     };
     let page = read.unwrap_or_else(|_| Err(timed_out(false, time)))?;
-    let batch = batch(app.public_url.as_str(), &stream, &page.events, descends).freeze();
+    let url = app.public_url.as_str();
+    let batch = batch(url, &stream, &page.events, descends, form).freeze();
     let mut reply = typed(StatusCode::OK, MEDIA_TYPE, batch);
     if let Some(next) = page.next_sequence {
         let path = app.public_url.aggregate_path(&stream);
         let order = if descends { "&order=desc" } else { "" };
-        let link =
-            format!("<{path}/events?from_sequence={next}&limit={limit}{order}>; rel=\"next\"");
+        let stored = form_in_link(form);
+        let link = format!(
+            "<{path}/events?from_sequence={next}&limit={limit}{order}{stored}>; rel=\"next\""
+        );
         if let Ok(link) = HeaderValue::try_from(link) {
             reply.headers_mut().insert(LINK, link);
         }
@@ -110,6 +143,7 @@ async fn answer(
 async fn read(
     app: &App,
     stream: &StreamName,
+    form: EventForm,
     from: u64,
     limit: usize,
 ) -> Result<HistoryPage, Problem> {
@@ -117,7 +151,7 @@ async fn read(
     let within = app.limits.answer_within();
     let router = &app.router;
     let page = router
-        .history(stream, from, limit, max_bytes, within)
+        .history_as(stream, form, from, limit, max_bytes, within)
         .await?;
     // An empty page is valid if `from` is past the last event, or if upcasters dropped all of the page's events.
     // Only a missing aggregate is a 404.
@@ -133,6 +167,7 @@ async fn read(
 async fn read_back(
     app: &App,
     stream: &StreamName,
+    form: EventForm,
     newest: u64,
     limit: u64,
 ) -> Result<HistoryPage, Problem> {
@@ -147,7 +182,7 @@ async fn read_back(
         let before = newest.saturating_sub(span);
         let count = usize::try_from(span).unwrap_or(usize::MAX);
         let max_bytes = app.limits.max_history_bytes;
-        let page = router.history(stream, before + 1, count, max_bytes, within);
+        let page = router.history_as(stream, form, before + 1, count, max_bytes, within);
         let mut page = page.await?;
         // The size limit cut off the newest events, which this page must include. Retry with a shorter range.
         if span > 1 && page.next_sequence.is_some_and(|next| next <= newest) {
@@ -161,7 +196,13 @@ async fn read_back(
 }
 
 /// Renders a CloudEvents batch. Only metadata values are JSON-escaped; names and ids never need escaping.
-fn batch(url: &str, stream: &StreamName, events: &[RecordedEvent], descends: bool) -> BytesMut {
+fn batch(
+    url: &str,
+    stream: &StreamName,
+    events: &[RecordedEvent],
+    descends: bool,
+    form: EventForm,
+) -> BytesMut {
     let data: usize = events.iter().map(|event| event.data.get().len()).sum();
     let mut out = BytesMut::with_capacity(data + 512 * (events.len() + 1));
     out.put_u8(b'[');
@@ -174,9 +215,19 @@ fn batch(url: &str, stream: &StreamName, events: &[RecordedEvent], descends: boo
             out.put_u8(b',');
         }
         put_event(&mut out, url, stream, event, part);
+        mark_form(&mut out, form);
     }
     out.put_u8(b']');
     out
+}
+
+/// Marks the event that `out` ends with, if it is shown as it was stored. An import refuses it by this mark.
+pub(crate) fn mark_form(out: &mut BytesMut, form: EventForm) {
+    if form == EventForm::Stored {
+        // Reopen the object.
+        out.truncate(out.len() - 1);
+        out.put_slice(b",\"stored\":\"true\"}");
+    }
 }
 
 /// Renders an event. `url` is the node's public URL. If an upcaster split the stored event, `part` is the index of this
@@ -213,6 +264,9 @@ pub(crate) fn put_event(
     put_position(out, event.position);
     out.put_u8(b'"');
     out.put_slice(attribute.as_bytes());
+    if let Some(version) = event.stored_version {
+        out.put_slice(format!(",\"storedversion\":\"{version}\"").as_bytes());
+    }
     if let Some(time) = event.occurred_at {
         out.put_slice(format!(",\"occurredat\":\"{time}\"").as_bytes());
     }
@@ -235,14 +289,14 @@ pub(crate) fn put_event(
             out.put_slice(b",\"");
             out.put_slice(attribute.as_bytes());
             out.put_slice(b"\":");
-            out.put_slice(serde_json::Value::from(value).to_string().as_bytes());
+            out.put_slice(Value::from(value).to_string().as_bytes());
         }
     }
     if let Some(version) = event.module_version {
         out.put_slice(format!(",\"moduleversion\":\"{version}\"").as_bytes());
     }
     for (key, value) in event.metadata.borrowed().iter() {
-        let value = serde_json::Value::from(value);
+        let value = Value::from(value);
         out.put_slice(format!(",\"{ATTRIBUTE_PREFIX}{key}\":{value}").as_bytes());
     }
     out.put_slice(b",\"data\":");
@@ -269,6 +323,7 @@ mod tests {
             },
             time: "2026-11-21T08:30:00.5Z".parse().unwrap(),
             schema_version: 2,
+            stored_version: None,
             data: RawValue::from_string("{\"amount_cents\":5}".to_owned()).unwrap(),
             command: "Deposit".to_owned(),
             causation_id: "a \"quoted\" key".to_owned(),
@@ -286,16 +341,22 @@ mod tests {
             module_version: Some(7),
             ..event.clone()
         };
-        let rendered = batch("phalanx:", &stream, &[told], false);
-        let json: serde_json::Value = serde_json::from_slice(&rendered).unwrap();
+        let rendered = batch("phalanx:", &stream, &[told], false, EventForm::Upcast);
+        let json: Value = serde_json::from_slice(&rendered).unwrap();
         assert_eq!(json[0]["authid"], "Zo\u{eb} \"Z\"");
         assert_eq!(json[0]["authtype"], "unknown");
         assert_eq!(json[0]["occurredat"], "2026-11-20T08:30:00Z");
         assert_eq!(json[0]["metareason"], "a \"b\"");
         assert_eq!(json[0]["moduleversion"], "7");
         // The same sequence number twice: the parts of a split event.
-        let rendered = batch("phalanx:", &stream, &[event.clone(), event], false);
-        let mut json: serde_json::Value = serde_json::from_slice(&rendered).unwrap();
+        let rendered = batch(
+            "phalanx:",
+            &stream,
+            &[event.clone(), event],
+            false,
+            EventForm::Upcast,
+        );
+        let mut json: Value = serde_json::from_slice(&rendered).unwrap();
         let second = json.as_array_mut().unwrap().pop().unwrap();
         assert_eq!(second["id"], "account/a-1/3.2");
         assert_eq!(

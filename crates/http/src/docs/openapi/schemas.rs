@@ -238,6 +238,9 @@ pub(crate) fn cloud_event() -> Value {
             "position": text,
             "part": {"type": "string", "description": "If an upcaster splits a stored event, the number of this \
                 part. Absent for the first part. All parts share the event's sequence number and position."},
+            "storedversion": {"type": "string", "description": "If an upcaster made this event, the version of the \
+                stored one."},
+            "stored": {"type": "string", "description": "`true` if the event was requested as it was written."},
             "command": {"type": "string", "description": "The name of the command that caused the event."},
             "causationid": {"type": "string", "description": "If an effect sent the command, the id of the event \
                 that caused the effect. Otherwise, the command's idempotency key."},
