@@ -5,7 +5,7 @@
 //!
 //! Exit codes: 0 done, 1 failed, 2 wrong arguments or settings. The meaning of 3 depends on the command:
 //!
-//! - `entity`: not found.
+//! - `entity`: not found, or some aggregates rejected the command.
 //! - `erase` and `purge`: not yet purged.
 //! - `claims`: not all claims were released.
 //! - `doctor`: there are findings.
@@ -105,7 +105,7 @@ enum Command {
     Sources(messaging::sources::Arguments),
     /// Inspect, retry and pause effects: the commands and timers that aggregates issue
     Effects(effects::Arguments),
-    /// Query one aggregate's state, history and what-if scenarios
+    /// Query an aggregate's state, history and what-if scenarios, or send a command to all
     Entity(entity::Arguments),
     /// Erase one aggregate for ever, or show whether its data is purged
     Erase(erasure::Erase),

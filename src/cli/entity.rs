@@ -1,4 +1,4 @@
-//! `phalanx entity ...`: queries a running node about one aggregate. Read-only.
+//! `phalanx entity ...`: queries a running node about one aggregate. Only [`send`] changes anything.
 //!
 //! It only renders the node's responses, and adds a hint on what to do after an error. `--json` prints a
 //! response verbatim.
@@ -6,6 +6,7 @@
 //! Exit codes: 0 success, 1 the node is unreachable or unavailable, 2 invalid request, 3 the
 //! aggregate does not exist, is erased or has no state at the requested sequence number or time.
 
+mod send;
 mod tables;
 
 use std::io::Read as _;
@@ -53,6 +54,8 @@ enum Command {
     Diff(Diff),
     /// Show what the state would be with events inserted into its history; stores nothing
     WhatIf(WhatIf),
+    /// Send one command to each aggregate of a type; a second run with the same key resumes
+    Send(send::Arguments),
 }
 
 #[derive(Debug, Args)]
@@ -171,6 +174,7 @@ impl Arguments {
                 diff.target.show(diff.target.get(&path, &[]), tables::diff)
             }
             Command::WhatIf(what_if) => what_if.run(),
+            Command::Send(send) => send.run(),
         }
     }
 }

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 /// Returns to the start of the line and clears it.
 const CLEAR_LINE: &str = "\r\x1b[K";
+/// The progress bar's width in characters.
+const BAR_WIDTH: usize = 30;
 
 /// What is printed when standard error is a file or a pipe.
 #[derive(Debug, Clone, Copy)]
@@ -89,6 +91,16 @@ pub(crate) fn notice(text: &dyn Display) {
     write(&format!("{clear}phalanx: {text}\n"));
 }
 
+pub(crate) fn bar(percent: f64) -> String {
+    #[expect(clippy::cast_precision_loss, reason = "the number of cells is small")]
+    let cells = BAR_WIDTH as f64;
+    let filled = (1..=BAR_WIDTH)
+        .zip(1_u8..)
+        .take_while(|(_, cell)| f64::from(*cell) * 100.0 <= percent * cells)
+        .count();
+    format!("[{}{}]", "#".repeat(filled), "-".repeat(BAR_WIDTH - filled))
+}
+
 fn write(text: &str) {
     io::stderr().write_all(text.as_bytes()).ok();
 }
@@ -108,6 +120,14 @@ mod tests {
         texts
             .filter_map(|(text, second)| line.update(text, start + Duration::from_secs(second)))
             .collect()
+    }
+
+    #[test]
+    fn a_bar_is_full_at_the_end_and_not_before() {
+        assert_eq!(bar(0.0), format!("[{}]", "-".repeat(30)));
+        assert_eq!(bar(100.0), format!("[{}]", "#".repeat(30)));
+        assert_eq!(bar(99.9), format!("[{}-]", "#".repeat(29)));
+        assert_eq!(bar(50.0), format!("[{}{}]", "#".repeat(15), "-".repeat(15)));
     }
 
     #[test]

@@ -9,5 +9,6 @@ mod log;
 mod modules;
 mod new;
 mod projections;
+mod send;
 mod settings;
 mod url;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::{Failed, Named, Projection, Projections, REQUEST_TIMEOUT, Rebuild, read, verbatim};
-use crate::cli::progress::{ProgressLine, WithoutTerminal};
+use crate::cli::progress::{ProgressLine, WithoutTerminal, bar};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How often progress is printed without a terminal.
@@ -19,8 +19,6 @@ const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 const WRITER_INTERVAL: Duration = Duration::from_secs(5);
 /// How many polls in a row may fail. This allows for a node restart, after which the rebuild resumes.
 const MAX_FAILURES: u32 = 60;
-/// The progress bar's width in characters.
-const BAR_WIDTH: usize = 30;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -151,16 +149,6 @@ fn time(seconds: f64) -> String {
     }
 }
 
-fn bar(percent: f64) -> String {
-    #[expect(clippy::cast_precision_loss, reason = "the number of cells is small")]
-    let cells = BAR_WIDTH as f64;
-    let filled = (1..=BAR_WIDTH)
-        .zip(1_u8..)
-        .take_while(|(_, cell)| f64::from(*cell) * 100.0 <= percent * cells)
-        .count();
-    format!("[{}{}]", "#".repeat(filled), "-".repeat(BAR_WIDTH - filled))
-}
-
 /// The progress line of `--wait`.
 pub(super) fn line(
     projection: &Projection,
@@ -188,14 +176,6 @@ pub(super) fn line(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_bar_is_full_at_the_end_and_not_before() {
-        assert_eq!(bar(0.0), format!("[{}]", "-".repeat(30)));
-        assert_eq!(bar(100.0), format!("[{}]", "#".repeat(30)));
-        assert_eq!(bar(99.9), format!("[{}-]", "#".repeat(29)));
-        assert_eq!(bar(50.0), format!("[{}{}]", "#".repeat(15), "-".repeat(15)));
-    }
 
     #[test]
     fn times_have_their_two_largest_units() {

@@ -26,7 +26,7 @@ pub(super) fn policy() -> String {
 }
 
 /// A policy with a role and a token for each name, and these permissions.
-pub(super) fn policy_of<const N: usize>(callers: [(&str, &str); N]) -> String {
+pub(crate) fn policy_of<const N: usize>(callers: [(&str, &str); N]) -> String {
     let blocks = callers.map(|(name, allow)| {
         let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
         let hash: String = digest.as_ref().iter().map(|b| format!("{b:02x}")).collect();

@@ -2,7 +2,7 @@
 //!
 //! The modules under test are those of `modules/examples` and of `js` beside this file.
 
-mod access;
+pub(crate) mod access;
 mod backup;
 mod bills;
 mod calls;

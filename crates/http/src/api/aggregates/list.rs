@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use http::request;
 use phalanx_actors::names::{StreamName, is_valid_id};
 use phalanx_actors::request::Failure;
-use phalanx_auth::{Match, Scope};
+use phalanx_auth::{Match, Need, Scope};
 use phalanx_cluster::listing::{self, Found, Search};
 use serde_json::{Value, json};
 
@@ -34,6 +34,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let aggregate = object(&["aggregate_id", "sequence_number"], aggregate);
     let page = json!({"aggregates": array(aggregate), "next_cursor": nullable_string()});
     let prefix = query("prefix", "Only ids with this prefix.", string());
+    let complete = query(
+        "complete",
+        "Answer 403 unless the caller may list every id with the prefix.",
+        json!({"type": "boolean"}),
+    );
     vec![
         Endpoint::get("/v1/aggregates/{type}", answer)
             .access(Permission::AggregateList, NodeRole::Gateway)
@@ -46,7 +51,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Reads the journal's index, so it loads no aggregate and needs no justification. A caller \
                  whose permissions cover only some ids gets only those.",
             )
-            .parameters([prefix, limit(DEFAULT_LIMIT), cursor()])
+            .parameters([prefix, limit(DEFAULT_LIMIT), cursor(), complete])
             .reply_schema(
                 200,
                 "A page, ordered by id.",
@@ -62,12 +67,18 @@ async fn answer(
     TypePath(aggregate_type): TypePath,
     parts: request::Parts,
 ) -> Answered {
-    let [prefix, limit, cursor] = query::parse(parts.uri.query(), ["prefix", "limit", "cursor"])?;
+    let names = ["prefix", "limit", "cursor", "complete"];
+    let [prefix, limit, cursor, complete] = query::parse(parts.uri.query(), names)?;
     let prefix = prefix.unwrap_or_default();
     if !can_begin_id(&prefix) {
         let detail = "`prefix` must be at most 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and one `!` \
                       after a partition";
         return Err(Box::new(Problem::query("prefix", detail)));
+    }
+    if complete.map_or(Ok(false), |value| query::boolean("complete", &value))? {
+        // No id has a `*`, so only a permission for this prefix or a shorter one matches.
+        let pattern = format!("{prefix}*");
+        access::require(&app, &parts, Need::History(aggregate_type, Some(&pattern)))?;
     }
     let limit = limit.map_or(Ok(DEFAULT_LIMIT), |text| {
         query::number("limit", &text, 1..=MAX_LIMIT)

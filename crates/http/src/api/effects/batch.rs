@@ -34,16 +34,16 @@ use crate::api::aggregates::command::{self, Command};
 use crate::api::aggregates::route_hint;
 use crate::api::app::App;
 use crate::api::app::unknown_names;
-use crate::api::extract::{AppState, JsonText, NoQuery};
+use crate::api::extract::{AppState, JsonText};
 use crate::api::problem_reply::problem_reply;
 use crate::api::timeline;
 use crate::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Return};
-use crate::request::metadata;
+use crate::request::{metadata, query};
 use crate::response::answers::refusal;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, Reply, activity, json, render};
-use crate::routes::operation::{Tag, object, reference};
+use crate::routes::operation::{Tag, object, query, reference};
 use crate::routes::{NodeRole, Permission};
 
 const MAX_COMMANDS: usize = 1000;
@@ -77,6 +77,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  later commands get 424 `skipped`. A batch holds either `commands` or `transactions`. Transactions \
                  that share a participant run in order, and are skipped in the same way.",
             )
+            .parameters([query(
+                "dry_run",
+                "Decide each of `commands` on its aggregate's present state, and store nothing.",
+                json!({"type": "boolean"}),
+            )])
             .body_schema(batch)
             .reply_schema(200, "A result for each item.", reference("BatchResults"))
             .problems(&[503]),
@@ -139,6 +144,7 @@ struct Run<'a> {
     /// The batch's own headers.
     headers: CommandHeaders,
     is_lasting: bool,
+    is_dry_run: bool,
     limits: BatchLimits<'a>,
     deadline: Instant,
     started: std::time::Instant,
@@ -146,18 +152,19 @@ struct Run<'a> {
     may_be_behind: OnceCell<bool>,
 }
 
-async fn answer(
-    State(app): AppState,
-    _: NoQuery,
-    parts: request::Parts,
-    JsonText(body): JsonText,
-) -> Answered {
+async fn answer(State(app): AppState, parts: request::Parts, JsonText(body): JsonText) -> Answered {
+    let [dry_run] = query::parse(parts.uri.query(), ["dry_run"])?;
+    let is_dry_run = dry_run.map_or(Ok(false), |value| query::boolean("dry_run", &value))?;
     refuse_item_headers(&parts.headers)?;
     let principal = app.callers.principal(&parts)?;
     let headers = CommandHeaders::read(&parts.headers, principal, timeline::accepts(&app))?;
     let text = variant::as_utf8(&body);
     let (items, keys) = match parse(&text)? {
         Items::Commands(items, keys) => (items, keys),
+        Items::Transactions(_) if is_dry_run => {
+            let detail = "a batch of `transactions` has no dry run; send each to its own route";
+            return Err(Problem::query("dry_run", detail).into());
+        }
         Items::Transactions(items) => {
             let run = Run::new(&app, &parts, headers, items.len());
             let results = Box::pin(transactions::run_all(&run, &items)).await?;
@@ -176,6 +183,7 @@ async fn answer(
     let run = Run {
         parts: decided.as_deref().unwrap_or(&parts),
         is_lasting: keys == Some(Keys::Lasting),
+        is_dry_run,
         ..Run::new(&app, &parts, headers, aggregates.len())
     };
     let mut lanes = Vec::new();
@@ -301,6 +309,7 @@ impl<'a> Run<'a> {
             parts,
             headers,
             is_lasting: false,
+            is_dry_run: false,
             limits: BatchLimits::new(app, parts, lanes.min(CONCURRENT_AGGREGATES)),
             deadline: Instant::now() + app.limits.answer_within(),
             started: std::time::Instant::now(),
@@ -422,6 +431,7 @@ impl<'a> Run<'a> {
             idempotency_key: own.idempotency_key,
             precondition: own.condition.first,
             representation: self.headers.prefer == Some(Return::Representation),
+            dry_run: self.is_dry_run,
             traceparent: self
                 .headers
                 .trace
@@ -453,7 +463,9 @@ impl<'a> Run<'a> {
             }
             other => (other, false),
         };
-        if let Ok(Answer::Accepted(accepted)) = &answer {
+        if let Ok(Answer::Accepted(accepted)) = &answer
+            && (replayed || !self.is_dry_run)
+        {
             self.app
                 .after_write
                 .record_write(&self.app.router, accepted);
@@ -461,7 +473,7 @@ impl<'a> Run<'a> {
         let name = &command.request.command;
         let answer = accepted(answer);
         match &answer {
-            Ok(it) => activity::accepted("batch", name, std::slice::from_ref(it), false),
+            Ok(it) => activity::accepted("batch", name, std::slice::from_ref(it), self.is_dry_run),
             Err(problem) if is_observed() => {
                 activity::refused("batch", (&command.stream.to_string(), name), problem)
             }
