@@ -7,8 +7,8 @@ import type { CallOptions } from "./options.js";
 import type { Condition, Version } from "./session.js";
 import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
 import { checkAtLeast, duration } from "./time.js";
-import type { Transport } from "./transport.js";
-import type { BodyArguments, CommandBody, CommandName, RejectionOf, ReplyEvent, State } from "./types.js";
+import type { Reply, Transport } from "./transport.js";
+import type { BodyArguments, CloudEvent, CommandBody, CommandName, EventOf, RejectionOf, ReplyEvent, State } from "./types.js";
 import { type Query, segment, timestamp, withQuery } from "./url.js";
 import {
   type Accepted,
@@ -47,6 +47,13 @@ export interface ReadOptions extends CallOptions {
    * written to the aggregate.
    */
   justification?: string | undefined;
+}
+
+export interface HistoryOptions extends CallOptions {
+  /** The sequence number to start at; 1 by default. */
+  fromSequence?: number | undefined;
+  /** If true, gives the events as they were written, without upcasting. They may not fit the generated types. */
+  stored?: boolean | undefined;
 }
 
 export type SendResult<Api, T extends string> =
@@ -137,6 +144,22 @@ export class Aggregate<Api, T extends string> extends Handle {
     } catch (error) {
       if (hasCode(error, "aggregate-not-found")) return undefined;
       throw error;
+    }
+  }
+
+  /** Yields the aggregate's events in order, or none if it does not exist. Fetches each page when it is needed. */
+  history(options?: HistoryOptions & { stored?: false | undefined }): AsyncGenerator<EventOf<Api, T>, void>;
+  history(options: HistoryOptions): AsyncGenerator<CloudEvent, void>;
+  async *history({ fromSequence = 1, stored, signal }: HistoryOptions = {}): AsyncGenerator<unknown, void> {
+    for (let from: string | undefined = String(fromSequence); from !== undefined; ) {
+      const path = withQuery(`${this.#path}/events`, { from_sequence: from, limit: 1000, stored: stored || undefined });
+      const reply: Reply | undefined = await this.#transport.request({ path, expects: "length" }, { signal }).catch((error: unknown) => {
+        if (hasCode(error, "aggregate-not-found")) return undefined;
+        throw error;
+      });
+      if (!reply) return;
+      yield* this.#transport.checked(reply.body as unknown[]);
+      from = /from_sequence=(\d+)/.exec(reply.response.headers.get("Link") ?? "")?.[1];
     }
   }
 

@@ -1,4 +1,4 @@
-export type { Aggregate, AggregateState, ReadOptions, ScheduleOptions, Scheduled, SendOptions, SendResult } from "./aggregate.js";
+export type { Aggregate, AggregateState, HistoryOptions, ReadOptions, ScheduleOptions, Scheduled, SendOptions, SendResult } from "./aggregate.js";
 export type { BatchResult, ItemOptions, TransactionItemOptions } from "./batch.js";
 export { connect } from "./client.js";
 export type { BatchOptions, Client, EventsOptions, TransactionItem, TransactionResult } from "./client.js";

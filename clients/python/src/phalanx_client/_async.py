@@ -1,7 +1,7 @@
 """The asyncio interface. The blocking interface runs these same classes over blocking I/O."""
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from types import EllipsisType
@@ -276,6 +276,23 @@ class AsyncAggregate:
         after = after or self._positions.of(self._name)
         result = await read_at(self._positions, request, after, lambda it: Call(self._cluster).fetch(it, parse))
         return found(result, "aggregate-not-found")
+
+    async def history(self, *, from_sequence: int = 1, stored: bool = False) -> AsyncIterator[Event]:
+        """Yields the aggregate's CloudEvents in order, or none if it does not exist. Pages are fetched lazily.
+
+        `stored` gives the events as they were written, without upcasting.
+        """
+        options = [("limit", "1000"), *([("stored", "true")] if stored else [])]
+        start: str | None = str(from_sequence)
+        while start is not None:
+            request = Request("GET", f"{self._path}/events", [("from_sequence", start), *options], expects_array=True)
+            reply = found(await Call(self._cluster).fetch(request, lambda it: it), "aggregate-not-found")
+            if reply is None:
+                return
+            for event in reply.body["items"]:
+                yield event
+            following = re.search(r"from_sequence=(\d+)", reply.link)
+            start = following[1] if following else None
 
     def watch(self, *, cursor: str | None = None) -> AsyncStream:
         """Streams the aggregate's `state`, and then each `change`."""

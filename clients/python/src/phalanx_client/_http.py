@@ -20,7 +20,7 @@ import httpx
 from ._errors import NotAppliedError, PositionUnknownError, Problem
 from ._identity import Identity, token_of
 from ._io import Exchange, Io
-from ._json import decode_object
+from ._json import decode_array, decode_object
 from ._leaders import Leaders
 from ._ordering import AggregateName, Ordering
 from ._values import with_timeline
@@ -151,6 +151,8 @@ class Request:
     timelines: Sequence[int] = ()
     # Whether the caller chose the idempotency key, so that another process may have stored the write.
     has_callers_key: bool = False
+    # Whether the answer is a JSON array, which the reply's body then has under `items`.
+    expects_array: bool = False
 
     @property
     def route(self) -> str:
@@ -166,6 +168,7 @@ class Reply:
     timeline: int
     replayed: bool = False
     sent_at: float = 0
+    link: str = ""
 
 
 @dataclass(frozen=True)
@@ -306,10 +309,12 @@ class Call:
 
     async def attempt[T](self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
         async def read(exchange: Exchange) -> T:
-            body = decode_object(await self._read_body(request, exchange))
+            data = await self._read_body(request, exchange)
+            body = {"items": decode_array(data)} if request.expects_array else decode_object(data)
             self._cluster.leaders.learn(request.shard_key, self.node, exchange.response)
             replayed = exchange.response.headers.get("idempotent-replay") == "true"
-            return parse(Reply(body, timeline_of(exchange.response), replayed, self._sent_at))
+            link = exchange.response.headers.get("link", "")
+            return parse(Reply(body, timeline_of(exchange.response), replayed, self._sent_at, link))
 
         return await self._attempt(request, read)
 

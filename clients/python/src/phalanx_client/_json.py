@@ -117,3 +117,11 @@ def decode_object(data: bytes) -> dict[str, Any]:
     if isinstance(value, dict):
         return value
     raise ValueError("expected a JSON object")
+
+
+def decode_array(data: bytes) -> list[Any]:
+    """Raises `ValueError` unless the data is a JSON array."""
+    value = json.loads(data)
+    if isinstance(value, list):
+        return value
+    raise ValueError("expected a JSON array")

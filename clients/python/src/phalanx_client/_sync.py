@@ -131,6 +131,7 @@ class Aggregate(_Wrapper[AsyncAggregate]):
 
     send = _blocking(AsyncAggregate.send)
     read = _blocking(AsyncAggregate.read)
+    history = _iterating(AsyncAggregate.history)
     watch = _forward(AsyncAggregate.watch, Stream)
 
 
