@@ -69,7 +69,7 @@ enum What<'a> {
         #[serde(borrow)]
         events: Vec<Event<'a>>,
     },
-    /// A history with each command's name and origin. Its [`stored_versions`] may follow the message.
+    /// A history with each command's name and origin.
     HistoryWith {
         #[serde(borrow)]
         events: Vec<RecordedWith<'a>>,
@@ -77,7 +77,7 @@ enum What<'a> {
     },
     #[serde(borrow)]
     Transaction(transactions::Outcome<'a>),
-    /// Like `HistoryWith`, with each event's metadata and module version, if any has one. Since protocol 12.
+    /// Like `HistoryWith`, with each event's metadata and versions, if any has one. Since protocol 12.
     HistoryWithMetadata {
         #[serde(borrow)]
         events: Vec<RecordedWithMetadata<'a>>,
@@ -208,6 +208,7 @@ struct RecordedWithMetadata<'a> {
     event: RecordedWith<'a>,
     metadata: &'a str,
     module_version: Option<u64>,
+    stored_version: Option<u16>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -272,18 +273,8 @@ pub(crate) fn encode(node: NodeId, reply: &Reply) -> Result<Bytes, WireError> {
     };
     let message = Message { node, what };
     seal(ValueType::Said, 128 + capacity, |out| {
-        codec::append(out, &message)?;
-        stored_versions(reply).map_or(Ok(()), |versions| codec::append(out, &versions))
+        codec::append(out, &message)
     })
-}
-
-/// The stored version of each event of a history, if any of them is upcast. Since protocol 12.
-fn stored_versions(reply: &Reply) -> Option<Vec<Option<u16>>> {
-    let Reply::History(page) = reply else {
-        return None;
-    };
-    let versions: Vec<_> = page.events.iter().map(|it| it.stored_version).collect();
-    versions.iter().any(Option::is_some).then_some(versions)
 }
 
 /// An event's approximate size in a history page, in bytes.
@@ -306,7 +297,9 @@ fn events_weight(events: &[EventView]) -> usize {
 
 fn of_history(page: &HistoryPage) -> Weighed<'_> {
     let (events, next_sequence) = (&page.events, page.next_sequence);
-    let is_plain = |it: &RecordedEvent| it.metadata.is_empty() && it.module_version.is_none();
+    let is_plain = |it: &RecordedEvent| {
+        it.metadata.is_empty() && it.module_version.is_none() && it.stored_version.is_none()
+    };
     let what = match events.iter().all(is_plain) {
         true => What::HistoryWith {
             events: events.iter().map(recorded_with).collect(),
@@ -433,24 +426,17 @@ fn recorded_with_metadata(event: &RecordedEvent) -> RecordedWithMetadata<'_> {
         event: recorded_with(event),
         metadata: event.metadata.borrowed().stored(),
         module_version: event.module_version,
+        stored_version: event.stored_version,
     }
 }
 
 pub(crate) fn decode(stream: &StreamName, message: &[u8]) -> Result<(NodeId, Reply), WireError> {
     let payload = open(ValueType::Said, message)?;
     let (message, rest): (Message<'_>, _) = codec::take_borrowed(payload)?;
-    let mut reply = to_reply(stream, message.what)?;
-    match &mut reply {
-        _ if rest.is_empty() => {}
-        Reply::History(page) => {
-            let versions: Vec<Option<u16>> = codec::from_bytes(rest)?;
-            for (event, version) in page.events.iter_mut().zip(versions) {
-                event.stored_version = version;
-            }
-        }
-        _ => return Err(WireError::Impossible { what: "length" }),
+    if !rest.is_empty() {
+        return Err(WireError::Impossible { what: "length" });
     }
-    Ok((message.node, reply))
+    Ok((message.node, to_reply(stream, message.what)?))
 }
 
 fn to_reply(stream: &StreamName, what: What<'_>) -> Result<Reply, WireError> {
@@ -602,6 +588,7 @@ fn to_recorded_with_metadata(with: &RecordedWithMetadata<'_>) -> Result<Recorded
     Ok(RecordedEvent {
         metadata: metadata.map_err(|_| WireError::Impossible { what: "metadata" })?,
         module_version: with.module_version,
+        stored_version: with.stored_version,
         ..to_recorded_with(&with.event)?
     })
 }

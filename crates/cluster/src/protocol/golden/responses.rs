@@ -125,26 +125,6 @@ fn comparisons_and_histories() -> Vec<Reply> {
 }
 
 #[test]
-fn a_history_with_an_upcast_event_keeps_its_bytes() {
-    let event = |principal: &str, stored_version, us: Option<i64>| RecordedEvent {
-        stored_version,
-        principal: principal.to_owned(),
-        occurred_at: us.map(|us| Timestamp::from_microsecond(us).unwrap()),
-        ..recorded()
-    };
-    let sent = Reply::History(HistoryPage {
-        events: vec![event("ada", Some(1), Some(5)), event("", None, None)],
-        next_sequence: None,
-    });
-    let mut golden = Golden::version(12);
-    let stored = golden.check("said.upcast", &encode(3, &sent).unwrap());
-    let stream = StreamName::new("account", "a-1").unwrap();
-    let (_, read) = decode(&stream, &stored).unwrap();
-    assert_eq!(format!("{read:?}"), format!("{sent:?}"));
-    golden.end();
-}
-
-#[test]
 fn responses_keep_their_bytes() {
     let mut golden = Golden::version(11);
     let stream = StreamName::new("account", "a-1").unwrap();
@@ -164,6 +144,7 @@ fn a_history_with_metadata_keeps_its_bytes() {
     let event = RecordedEvent {
         metadata: MetadataBuf::new([("reason", "refund")]).unwrap(),
         module_version: Some(3),
+        stored_version: Some(1),
         ..recorded()
     };
     let answer = Reply::History(HistoryPage {
