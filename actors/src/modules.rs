@@ -7,12 +7,12 @@ mod batches;
 #[doc(hidden)]
 pub mod calls;
 mod commands;
+pub mod contracts;
 mod converter;
 mod effects;
 mod fences;
 mod formers;
 mod inboxes;
-mod made;
 pub mod manifest;
 mod module;
 mod names;

@@ -56,6 +56,27 @@ pub(super) const SAMPLE_TYPES: [&str; 7] = [
     Customer::TYPE,
 ];
 
+/// All that the samples have.
+const SAMPLE_EXPORTS: [&str; 17] = [
+    "aggregates.account",
+    "aggregates.order",
+    "aggregates.prescription",
+    "aggregates.workshop_day",
+    "aggregates.transfer",
+    "aggregates.standing_order",
+    "aggregates.customer",
+    "transactions.MoveMoney",
+    "claims.customer-email",
+    "views.accounts",
+    "views.account_totals",
+    "views.orders",
+    "views.prescriptions",
+    "views.maintenance_jobs",
+    "views.transfers",
+    "views.standing_orders",
+    "views.customers",
+];
+
 /// Whether a program has the samples, and whether they run if `modules.samples` is `"auto"`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Samples {
@@ -203,13 +224,24 @@ impl NodeBuilder {
         self
     }
 
+    /// Lets modules import a part of this program, which is otherwise private to it. `path` names the part as a contract
+    /// does, and includes all below it: `aggregates.account`, `aggregates.account.commands.Deposit`,
+    /// `aggregates.account.events`, `aggregates.account.state`, `views.accounts`, `transactions.MoveMoney`, `calls.charge`
+    /// or `claims.email`. The node does not start if the program has no such part.
+    #[must_use]
+    pub fn export(mut self, path: &'static str) -> Self {
+        self.types.export(path);
+        self
+    }
+
     /// Remembers the file for [`Self::run`] to reload on SIGHUP.
     pub(crate) fn settings_file(mut self, file: SettingsFile) -> Self {
         self.settings_file = Some(Box::new(file));
         self
     }
 
-    /// Adds the sample aggregates of the `phalanx` binary, with their transaction, views, publications and inbox.
+    /// Adds the sample aggregates of the `phalanx` binary, with their transaction, views, publications and inbox, and
+    /// exports them to modules.
     /// A publication of your own that is named `erasures` replaces the sample of that name. The setting
     /// `modules.samples = false` leaves out all samples.
     #[must_use]
@@ -274,6 +306,7 @@ impl NodeBuilder {
         if self.publications.get(Erasures::NAME).is_none() {
             self = self.publication::<Erasures>();
         }
+        self = SAMPLE_EXPORTS.into_iter().fold(self, Self::export);
         self.aggregate::<Account>()
             .aggregate::<Order>()
             .aggregate::<Prescription>()
@@ -342,6 +375,7 @@ impl NodeBuilder {
         if let Some(error) = self.refused_inbox {
             return Err(error.into());
         }
+        self.types.check_exports(&self.projections)?;
         self.application.check()?;
         self.application.configure_calls(&settings.app)?;
         if let Some(exposure) = Exposure::find(settings).next() {

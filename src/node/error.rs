@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use phalanx_actors::modules::contracts::UnknownExport;
 use phalanx_actors::projection::ProjectionError;
 use phalanx_actors::runtime::inboxes::InboxError;
 use phalanx_actors::runtime::publications::PublicationError;
@@ -92,6 +93,9 @@ pub enum NodeError {
     /// The read side could not be started.
     #[error(transparent)]
     ReadSide(#[from] StartError),
+    /// The program exports something that it does not have.
+    #[error(transparent)]
+    Export(#[from] UnknownExport),
     /// There is nothing to serve.
     #[error("no aggregate types are registered; call NodeBuilder::aggregate")]
     NoTypes,

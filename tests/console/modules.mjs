@@ -137,7 +137,9 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await page.getByRole("link", { name: "Version 1 active" }).waitFor();
 
   // A chain has all events of the transactions that an effect and a timer have sent.
-  await ask("PUT", "/v1/modules/payer", PAYER, "text/javascript");
+  const { exports } = await ask("GET", "/v1/modules/tally/contract");
+  const imports = JSON.stringify(exports.filter((/** @type {{member?: string}} */ it) => it.member === "Add"));
+  await ask("PUT", "/v1/modules/payer", PAYER.replace("api: 3,", () => `api: 3, imports: ${imports},`), "text/javascript");
   await command("payer/acme!p", "Start?wait=20s");
   await until("both transactions have run", async () => (await ask("GET", "/v1/aggregates/tally/acme!a/events")).length === 2);
   await open("aggregates/tally/acme!a/causes?at=1");
@@ -145,4 +147,9 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await see("5 events around event 1");
   assert.equal(await page.getByText("One transaction stored events of tally/acme!a, tally/acme!b.").count(), 2);
   assert.equal(await page.getByText("This is only part of the chain").count(), 0);
+
+  // An import leads to its owner.
+  await open("modules/payer");
+  await follow("tally.aggregates.tally.commands.Add", card("Exports and imports"));
+  await see("tally.views.tally_totals", card("Exports and imports"));
 });

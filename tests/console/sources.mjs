@@ -10,7 +10,8 @@ const { ask, command } = client();
 const MODULE = readFileSync(new URL("../api/outbox/sources/inboxes.js", import.meta.url), "utf8");
 
 for (const id of ["a", "b"]) await command(`account/${id}`, "OpenAccount", { owner: id, currency: "EUR" });
-await ask("PUT", "/v1/modules/bank", MODULE, "text/javascript");
+const { exports } = await ask("GET", "/v1/modules/rust/contract");
+await ask("PUT", "/v1/modules/bank", MODULE.replace("api: 3,", () => `api: 3, imports: ${JSON.stringify(exports)},`), "text/javascript");
 await until("two messages are parked", async () => (await ask("GET", "/v1/sources/bank")).parked === 2);
 
 await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerating, look }) => {

@@ -26,7 +26,7 @@ TARGETS = [target for panel in DASHBOARD["panels"] for target in panel.get("targ
 # Only the series of a named store have the label `store`.
 MODULE = """export default {api: 3, views: {opened: {
   store: "reports", keepsErased: true, key: "id", columns: {id: "text"}, on: {account: {AccountOpened: (_, {id}, rows) => rows.put({id})}},
-}}};"""
+}}, imports: [{module: "rust", kind: "event", subject: "account", member: "AccountOpened", forms: [{version: 1, schema: {}}]}]};"""
 SELECTOR = r'(?<![\w"])(?:phalanx_\w+|process_\w+|up\b)(?:\{(?:"[^"]*"|[^"}])*\})?'
 
 

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::http::{Client, Request};
+use harness::http::{Client, Request, Response};
 use harness::node::NodeSetup;
-use harness::{temp_dir, wait};
+use harness::{contracts, temp_dir, wait};
 use phalanx::prelude::*;
 use serde_json::json;
 
@@ -136,18 +136,45 @@ fn the_programs_own_client_may_set_a_hidden_field_but_not_break_a_range() {
     assert_eq!(events[0]["data"], json!({"is_admin": true}));
 }
 
-#[test]
-fn a_modules_effect_may_not_break_a_range() {
-    let node = TestNode::start(auction());
+/// Deploys a module whose `Offer` sends `Bid`, with the contract that `exporter` gives.
+fn deploy_bidders(node: &TestNode, exporter: &TestNode) -> Response {
     let source = "export default {api: 3, aggregates: {bidder: {
         initial: {},
         commands: {Offer: {schema: {type: 'object'}, decide: (_, data) => [{type: 'Offered', data}]}},
         events: {Offered: {schema: {type: 'object'}, evolve: state => state,
             effects: (_, body) => [{send: 'lot', id: 'a', command: 'Bid', body}]}},
     }}};";
+    let contract = exporter.get("/v1/modules/rust/contract").send().json();
+    let source = contracts::importing(source, &contracts::parts(&contract, &["lot"]));
     let mut http = Client::new(node.url().trim_start_matches("http://").parse().unwrap());
     let deployment = Request::new("PUT", "/v1/modules/bidders").body(source);
-    let deployed = http.send_once(&deployment.header("Content-Type", "text/javascript"));
+    http.send_once(&deployment.header("Content-Type", "text/javascript"))
+}
+
+#[test]
+fn a_module_imports_only_what_the_program_exports() {
+    let exporter = TestNode::start(auction().export("aggregates.lot.commands"));
+    let node = TestNode::start(auction().export("aggregates.lot.commands.Bid"));
+    let refused = deploy_bidders(&node, &exporter);
+    let text = refused.text();
+    assert_eq!(refused.status, 409, "{text}");
+    assert!(
+        text.contains("`Tie` of `lot`, which `rust` does not export"),
+        "{text}"
+    );
+    assert!(!text.contains("`Bid`"), "{text}");
+}
+
+#[test]
+#[should_panic(expected = "no `aggregates.lots` to export")]
+fn a_misspelt_export_keeps_the_node_from_starting() {
+    drop(TestNode::start(auction().export("aggregates.lots")));
+}
+
+#[test]
+fn a_modules_effect_may_not_break_a_range() {
+    let node = TestNode::start(auction().export("aggregates.lot"));
+    let deployed = deploy_bidders(&node, &node);
     assert_eq!(deployed.status, 201, "{}", deployed.text());
     let offer = |cents: u32| {
         let body = json!({"cents": cents, "is_admin": true});

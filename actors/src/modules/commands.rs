@@ -306,7 +306,7 @@ impl Scripted {
             .enumerate()
             .filter(|(_, it)| it.is_checked);
         let checked_effects = checked.map(|(index, _)| index).collect();
-        let effects = effects::stored(self.name(), context, decided.effects);
+        let effects = effects::stored(&self.0.code, self.name(), context, decided.effects);
         let effects = effects.map_err(|(_, error)| effects::failure(&error));
         Ok(Ok(Decision {
             events: decided
@@ -471,7 +471,7 @@ impl Decider for Scripted {
             Ok(Erasure { effects, .. }) => {
                 let declared: Declared = match effects.iter().any(Effect::is_timer) {
                     true => Err((0, EffectError::TimerAfterErasure)),
-                    false => effects::stored(self.name(), context, effects),
+                    false => effects::stored(&self.0.code, self.name(), context, effects),
                 };
                 Ok(declared.inspect_err(|(_, error)| self.log_refusal(&effects::failure(error))))
             }

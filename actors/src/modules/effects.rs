@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 
+use super::contracts::{Kind, Part, claim_name};
 use super::module::Code;
-use super::request::ScriptError;
 use crate::api::aggregate::Context;
 use crate::api::effects::calls::is_call_name;
 use crate::api::effects::claims::{self, Claim, ClaimCommand};
@@ -111,15 +111,44 @@ impl Effect {
 
 /// Converts a command's effects to their stored form.
 pub(super) fn stored(
+    code: &Code,
     aggregate_type: &str,
     context: &Context<'_>,
     effects: Vec<Effect>,
 ) -> Declared {
-    let stored = |Effect { event, action, .. }| match action_of(aggregate_type, context, action) {
-        Ok(action) => Ok(StoredEffect { event, action }),
-        Err(error) => Err((event, error)),
+    let stored = |Effect { event, action, .. }| {
+        let checked = check_declaration(code, &action);
+        match checked.and_then(|()| action_of(aggregate_type, context, action)) {
+            Ok(action) => Ok(StoredEffect { event, action }),
+            Err(error) => Err((event, error)),
+        }
     };
     effects.into_iter().map(stored).collect()
+}
+
+/// Checks what an effect's stored form no longer shows: the name of a claim, and that only a call's reply gets an
+/// outcome. That of a command would describe its target's events.
+fn check_declaration(code: &Code, declared: &Declaration) -> Result<(), EffectError> {
+    if let Declaration::Send { done, .. }
+    | Declaration::Transaction { done, .. }
+    | Declaration::Erase { done, .. }
+    | Declaration::Claim { done, .. } = declared
+        && done.as_ref().is_some_and(|it| it.field.is_some())
+    {
+        let reason = "only the `done` of a call may have a `field`";
+        return Err(EffectError::Module(reason.to_owned()));
+    }
+    if let Declaration::Claim { namespace, .. } | Declaration::Release { namespace, .. } = declared
+    {
+        let part = Part::new(Kind::Claim, claim_name(namespace));
+        if code.manifest.needs_import(part) && code.manifest.import(part).is_none() {
+            let name = brief(part.subject.to_owned());
+            return Err(EffectError::Module(format!(
+                "the claim `{name}` is not declared; add `claims: [\"{name}\"]` to the module, or import it from its owner"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn action_of(
@@ -274,8 +303,8 @@ pub(super) fn failure(error: &EffectError) -> Failure {
 
 /// Checks that each command sent by a module's effects is valid for its target, and that each reply command is
 /// valid for `source`, the aggregate that declared the effects. The body of a transaction is not checked here,
-/// because `choose_home` has already checked it. Nor is that of an effect for whose index and target type `is_checked`
-/// is true.
+/// because `choose_home` has already checked it. Nor is one that its import has checked, nor that of an effect for whose
+/// index and target type `is_checked` is true.
 pub(crate) fn check_targets(
     types: &TypeRegistry,
     maker: Option<&Code>,
@@ -302,21 +331,22 @@ pub(crate) fn check_targets(
         };
         let (kind, JsonCommand { name, body }) =
             (delivery.target.aggregate_type(), &delivery.command);
-        if delivery.call_name().is_some() {
-            let checked = types.check_call(name, body);
-            checked.map_err(|it| explain(format!("the call `{name}`"), it))?;
-        } else if delivery.command.transaction().is_none() && !is_checked(index, kind) {
-            let checked = types.check_command(kind, name, body.as_bytes(), true);
-            checked.map_err(|it| explain(command(name, kind), it))?;
+        let is_by_contract = maker
+            .is_some_and(|it| it.sends_by_contract(types.contracts(), kind, &delivery.command));
+        if !is_by_contract {
+            if delivery.call_name().is_some() {
+                let checked = types.check_call(name, body);
+                checked.map_err(|it| explain(format!("the call `{name}`"), it))?;
+            } else if delivery.command.transaction().is_none() && !is_checked(index, kind) {
+                let checked = types.check_command(kind, name, body.as_bytes(), true);
+                checked.map_err(|it| explain(command(name, kind), it))?;
+            }
         }
-        if let Some(maker) = maker {
+        if let Some(maker) = maker.filter(|_| !is_by_contract) {
             let checked = types.check_constraints(kind, name, body.as_bytes());
             checked.map_err(|it| explain(command(name, kind), it))?;
             let checked = maker.check_made(types, kind, &delivery.command);
-            checked.map_err(|error| match error {
-                ScriptError::Failed { detail, .. } => failure(&EffectError::Module(detail)),
-                ScriptError::Unavailable(_) => error.into(),
-            })?;
+            checked.map_err(|error| failure(&EffectError::Module(error.to_string())))?;
         }
         for reply in delivery.replies() {
             let kind = source.aggregate_type();

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::contracts::Part;
 use super::manifest::InboxManifest;
 use super::module::Code;
 use super::names::intern;
@@ -152,7 +153,7 @@ impl InboxCode {
         }))
     }
 
-    /// Checks that a command says which rejections are retryable, and that its body fits another module's schema.
+    /// Checks that the module may send a command, and that it says which rejections are retryable.
     pub(crate) fn check_made(
         &self,
         types: &TypeRegistry,
@@ -160,7 +161,14 @@ impl InboxCode {
     ) -> Result<(), MappingError> {
         let (kind, name) = (sent.target.aggregate_type(), &sent.command.name);
         let transaction = sent.command.transaction();
-        let has_rejections = types.get(kind).is_some_and(|it| !it.rejections.is_empty());
+        let checked = self.code.check_sent(types.contracts(), kind, &sent.command);
+        checked.map_err(|error| self.mistake(&error.to_string()))?;
+        // The import counts, so that an owner's first rejection does not fail the inbox.
+        let import = Part::sent(kind, &sent.command).and_then(|it| self.code.manifest.import(it));
+        let has_rejections = match import {
+            Some(import) => !import.rejections.is_empty(),
+            None => types.get(kind).is_some_and(|it| !it.rejections.is_empty()),
+        };
         if sent.retryable.is_none()
             && self.code.manifest.runtime >= 2
             && (has_rejections || transaction.is_some())
@@ -172,10 +180,7 @@ impl InboxCode {
             )));
         }
         let checked = self.code.check_made(types, kind, &sent.command);
-        checked.map_err(|error| match error {
-            ScriptError::Failed { detail, .. } => self.mistake(&detail),
-            ScriptError::Unavailable(reason) => MappingError::Unavailable(reason),
-        })
+        checked.map_err(|error| self.mistake(&error.to_string()))
     }
 
     /// The error for a result of `map` that the node refuses.

@@ -8,10 +8,14 @@
     reason = "the fields mirror a module's definition, which the manual documents"
 )]
 
+pub(super) mod form;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use super::contracts::{Item, Kind, Part};
 
 /// By retired event: the names and versions of the events that its `replace` function returns in an outdated
 /// version.
@@ -42,7 +46,15 @@ pub struct Manifest {
     pub calls: Vec<CallManifest>,
     pub views: Vec<ViewManifest>,
     pub publications: Vec<PublicationManifest>,
-    /// The versions of other modules' events that this module's handlers support.
+    /// The names of the claims that the module owns.
+    #[serde(default)]
+    pub claims: Vec<String>,
+    #[serde(default)]
+    pub exports: Vec<Export>,
+    #[serde(default)]
+    pub imports: Vec<Item>,
+    /// Only in the first runtime: the versions of other modules' events that the handlers support.
+    #[serde(default)]
     pub accepts: Vec<AcceptedType>,
 }
 
@@ -76,6 +88,25 @@ impl Manifest {
                 .iter()
                 .map(|it| ("publication", &it.reader)),
         )
+    }
+}
+
+/// Names a part that the module exports.
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct Export {
+    pub kind: Kind,
+    pub subject: String,
+    #[serde(default)]
+    pub member: String,
+    /// The fields of a state, unless all are exported.
+    #[serde(default)]
+    pub fields: Option<Vec<String>>,
+}
+
+impl Export {
+    pub(super) fn part(&self) -> Part<'_> {
+        Part::member(self.kind, &self.subject, &self.member)
     }
 }
 
@@ -177,6 +208,9 @@ pub struct Variant {
     pub is_internal: bool,
     #[serde(default)]
     pub is_retired: bool,
+    /// For a retired event: the events that the source text of its `replace` names.
+    #[serde(default)]
+    pub replaced_by: Vec<String>,
     /// For an event: a hash of the source text of its `evolve`, `replace` and upcasters. Functions that they call
     /// are not included.
     #[serde(default)]
@@ -217,7 +251,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub(super) fn source(&self, aggregate_type: &str) -> Option<&Source> {
+    #[must_use]
+    pub fn source(&self, aggregate_type: &str) -> Option<&Source> {
         self.sources.iter().find(|it| it.name == aggregate_type)
     }
 }
@@ -233,7 +268,8 @@ pub struct Source {
 }
 
 impl Source {
-    pub(super) fn handles(&self, event: &str) -> bool {
+    #[must_use]
+    pub fn handles(&self, event: &str) -> bool {
         self.events.iter().any(|it| it == event)
     }
 }

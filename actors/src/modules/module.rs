@@ -9,8 +9,9 @@ use serde_json::value::RawValue;
 
 use super::batches::Batches;
 use super::calls::ModuleCall;
+use super::contracts::{self, Item};
 use super::inboxes::InboxCode;
-use super::manifest::{AggregateManifest, JustificationManifest, Manifest, Variant};
+use super::manifest::{AggregateManifest, JustificationManifest, Manifest, Variant, form};
 use super::names::intern;
 use super::readers::publication::PublicationCode;
 use super::readers::view::ViewCode;
@@ -106,6 +107,8 @@ pub(crate) struct Code {
     pub(super) revision: u64,
     pub(super) writers: Writers,
     pub(super) manifest: Arc<Manifest>,
+    /// For each import, the schemas of the body that it sends.
+    pub(super) imported_bodies: Vec<CommandSchemas>,
     pub(super) script: Arc<dyn Script>,
     pub(super) batches: Batches,
     pub(super) evictions: Evictions,
@@ -163,6 +166,9 @@ pub enum InvalidModule {
     /// A rejection's field has a reserved name.
     #[error("the rejection `{0}` has a field `{1}`, which is reserved in problem responses")]
     TakenField(String, &'static str),
+    /// The manifest has something that no definition gives.
+    #[error("the module's description is invalid at `{0}`")]
+    Malformed(String),
     /// The manifest is malformed.
     #[error("the module's description cannot be read: {0}")]
     Json(#[from] serde_json::Error),
@@ -178,6 +184,7 @@ pub struct Module {
     pub(super) calls: Vec<ModuleCall>,
     pub(super) views: Vec<Arc<ViewCode>>,
     pub(super) publications: Vec<Arc<PublicationCode>>,
+    exports: Vec<Item>,
 }
 
 impl Module {
@@ -197,6 +204,9 @@ impl Module {
             is_development,
             is_former,
         } = activation;
+        if !manifest.is_unbounded() {
+            form::check(&manifest)?;
+        }
         let version = lineage.last().copied().unwrap_or(1);
         let lineage = Builds::after(&lineage, version);
         let code = Arc::new(Code {
@@ -207,6 +217,7 @@ impl Module {
             refolded,
             revision,
             writers,
+            imported_bodies: contracts::compile_bodies(&manifest.imports)?,
             manifest,
             script,
             batches: Batches::default(),
@@ -230,15 +241,38 @@ impl Module {
             (0..manifest.views.len()).map(|index| ViewCode::new(&code, index).map(Arc::new));
         let publications = (0..manifest.publications.len())
             .map(|index| PublicationCode::new(&code, index).map(Arc::new));
-        Ok(Self {
+        let mut module = Self {
             types: types.collect::<Result<_, InvalidModule>>()?,
             inboxes: inboxes.collect(),
             transactions: transactions.collect::<Result<_, _>>()?,
             calls: calls.collect::<Result<_, _>>()?,
             views: views.collect::<Result<_, _>>()?,
             publications: publications.collect::<Result<_, _>>()?,
+            exports: Vec::new(),
             code,
-        })
+        };
+        module.exports = module.list_exports();
+        Ok(module)
+    }
+
+    fn list_exports(&self) -> Vec<Item> {
+        let types = Vec::from_iter(self.types.iter().map(DeployedType::description));
+        let transactions = self.transactions.iter();
+        let rejections = Vec::from_iter(transactions.map(|it| &it.description.rejections[..]));
+        let tables = Vec::from_iter(self.views.iter().map(|it| it.tables()));
+        contracts::of_module(
+            &self.code.name,
+            self.manifest(),
+            &types,
+            &rejections,
+            &tables,
+        )
+    }
+
+    /// What the module exports.
+    #[must_use]
+    pub fn exports(&self) -> &[Item] {
+        &self.exports
     }
 
     /// The module's declarations.

@@ -255,11 +255,6 @@ pub(super) enum Request<'a> {
         state: &'a serde_json::Value,
         earlier: &'a serde_json::Value,
     },
-    /// Looks for an undeclared field in a body that another module has made.
-    Made {
-        r#type: &'a str,
-        command: &'a JsonCommand,
-    },
     /// Passes the body of a command, or without `type` of a transaction, through its schema, and returns some fields.
     Convert {
         r#type: Option<&'a str>,

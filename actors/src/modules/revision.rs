@@ -4,6 +4,8 @@
 //! installed. The operation waits, or fails as not ready. The event is never skipped or made a dead letter, and
 //! its aggregate is not quarantined.
 
+mod conflicts;
+
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -16,7 +18,9 @@ use parking_lot::{Mutex, RwLock};
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 
+pub use self::conflicts::Conflict;
 use super::calls::Endpoints;
+use super::contracts::{self, Contracts, Item};
 use super::fences::Fences;
 use super::formers::Formers;
 use super::module::Module;
@@ -34,51 +38,6 @@ use crate::runtime::types::TypeRegistry;
 /// How long a running node still reports ready while it loads modules. All nodes load a deployment at the same time,
 /// so without this delay they would all become unready together.
 const LOADING_GRACE: Duration = Duration::from_secs(5);
-
-/// A conflict between two modules, or between a module and the definitions compiled into the node.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Conflict {
-    /// The name is already in use.
-    #[error("the module `{module}` declares the {kind} `{name}`, which already belongs to {owner}")]
-    NameTaken {
-        /// The module.
-        module: String,
-        /// What the name refers to, such as `aggregate type` or `view`.
-        kind: &'static str,
-        /// The conflicting name.
-        name: String,
-        /// Who already uses the name: the node's binary or another module.
-        owner: String,
-    },
-    /// A view or a publication has a handler for something that does not exist.
-    #[error(
-        "the {reader} of the module `{module}` has a handler for {missing}, which does not exist"
-    )]
-    NoSource {
-        /// The module with the handler.
-        module: String,
-        /// The view's or publication's kind and name.
-        reader: String,
-        /// The aggregate type or event that does not exist.
-        missing: String,
-    },
-    /// A view that mirrors an aggregate's state has a column with no matching field in the state's schema.
-    #[error(
-        "the view `{view}` of the module `{module}` has the column `{column}`, but the state of `{kind}` has no \
-         such field; give the view a `row` function"
-    )]
-    NoField {
-        /// The view's module.
-        module: String,
-        /// The view.
-        view: String,
-        /// The column.
-        column: String,
-        /// The aggregate type.
-        kind: String,
-    },
-}
 
 /// The definitions that a node serves: the active modules' and the compiled-in ones.
 #[derive(Debug)]
@@ -125,6 +84,7 @@ struct Program {
     types: Arc<TypeRegistry>,
     projections: ProjectionRegistry,
     publications: PublicationRegistry,
+    exports: Vec<Item>,
     /// One permit per JavaScript engine, so that actors can wait for a free engine without blocking a thread.
     turns: Semaphore,
     /// The same for clients' reads. They leave one engine to commands, unless there is only one.
@@ -169,6 +129,7 @@ impl Revisions {
     ) {
         let turns = Semaphore::new(engines.max(1));
         self.program.get_or_init(|| Program {
+            exports: contracts::of_program(&types, &projections),
             types,
             projections,
             publications,
@@ -192,6 +153,14 @@ impl Revisions {
 
     pub(crate) fn is_followed(&self) -> bool {
         self.program.get().is_some()
+    }
+
+    /// What the Rust program exports.
+    pub fn program_exports(&self) -> &[Item] {
+        self.program
+            .get()
+            .map(|it| &it.exports[..])
+            .unwrap_or_default()
     }
 
     /// The newest installed revision.
@@ -220,22 +189,22 @@ impl Revisions {
         let Some(program) = self.program.get() else {
             return Err(Vec::new());
         };
-        let mut types =
-            (program.types).with_modules(modules.iter().flat_map(|module| &module.types));
+        let mut owners = Contracts::default();
+        let subjects = contracts::program_subjects(&program.types, &program.projections);
+        owners.add(None, &subjects, &program.exports);
+        for module in modules {
+            let subjects = Vec::from_iter(module.manifest().subjects());
+            owners.add(Some(module.code.name.as_str()), &subjects, module.exports());
+        }
+        let deployed = modules.iter().flat_map(|module| &module.types);
+        let mut types = program.types.with_modules(deployed, owners);
         for module in modules {
             types.inboxes_mut().extend(&module.inboxes);
             types.add_deployed_transactions(&module.transactions);
         }
         let calls = modules.iter().flat_map(|module| &module.calls);
         let types = types.with_calls(calls.map(|call| call.bound(self.endpoints.get())));
-        let mut conflicts = taken_names(program, modules);
-        conflicts.extend(
-            modules
-                .iter()
-                .flat_map(|module| missing_sources(module, &types)),
-        );
-        let all_views = modules.iter().flat_map(|module| &module.views);
-        conflicts.extend(all_views.filter_map(|view| view.missing_field(&types)));
+        let conflicts = conflicts::find(program, modules, &types);
         if !conflicts.is_empty() {
             return Err(conflicts);
         }
@@ -396,99 +365,6 @@ impl Revisions {
 pub(crate) fn not_installed() -> Failure {
     let detail = "this node has yet to load the cluster's modules; nothing was stored";
     Failure::new(FailureKind::NotReady, detail)
-}
-
-fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
-    let mut owners = BTreeMap::new();
-    let types = program.types.iter().map(|it| ("aggregate type", it.name));
-    let views = program.projections.iter().map(|it| ("view", it.name));
-    let publications = program
-        .publications
-        .iter()
-        .map(|it| ("publication", it.name));
-    let calls = program
-        .types
-        .call_names()
-        .into_iter()
-        .map(|it| ("call", it));
-    let inboxes = program.types.inboxes().iter().map(|it| ("inbox", it.name));
-    let transactions = program
-        .types
-        .transactions()
-        .map(|it| ("transaction", it.name));
-    let entry_points = inboxes.chain(transactions);
-    for name in types
-        .chain(calls)
-        .chain(views)
-        .chain(publications)
-        .chain(entry_points)
-    {
-        owners.insert(
-            name,
-            "the node's binary (to reuse the name of a built-in sample, set `[modules] samples = false`)"
-                .to_owned(),
-        );
-    }
-    let mut conflicts = Vec::new();
-    // Visit older modules first, so that a conflict is blamed on the newer module.
-    let mut modules: Vec<_> = modules.iter().map(|module| &module.code).collect();
-    modules.sort_by_key(|code| code.revision);
-    for code in modules {
-        let types =
-            (code.manifest.aggregates.iter()).map(|it| ("aggregate type", it.name.as_str()));
-        let readers = code
-            .manifest
-            .readers()
-            .map(|(kind, it)| (kind, it.name.as_str()));
-        let calls = code
-            .manifest
-            .calls
-            .iter()
-            .map(|it| ("call", it.input.name.as_str()));
-        for (kind, name) in types
-            .chain(calls)
-            .chain(readers)
-            .chain(code.manifest.entry_points())
-        {
-            if let Some(owner) = owners.insert(
-                (kind, name),
-                format!(
-                    "the module `{}` (to move it between the modules, deploy both in one command)",
-                    code.name
-                ),
-            ) {
-                let (module, name) = (code.name.clone(), name.to_owned());
-                conflicts.push(Conflict::NameTaken {
-                    module,
-                    kind,
-                    name,
-                    owner,
-                });
-            }
-        }
-    }
-    conflicts
-}
-
-fn missing_sources(module: &Module, types: &TypeRegistry) -> Vec<Conflict> {
-    let mut conflicts = Vec::new();
-    for (kind, reader) in module.manifest().readers() {
-        for source in &reader.sources {
-            let missing = match types.get(&source.name) {
-                None => vec![format!("the type `{}`", source.name)],
-                Some(known) => (source.events.iter())
-                    .filter(|event| !known.events.iter().any(|it| it.name == **event))
-                    .map(|event| format!("the event `{event}` of `{}`", source.name))
-                    .collect(),
-            };
-            conflicts.extend(missing.into_iter().map(|missing| Conflict::NoSource {
-                module: module.code.name.clone(),
-                reader: format!("{kind} `{}`", reader.name),
-                missing,
-            }));
-        }
-    }
-    conflicts
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 pub(crate) use self::decision::ModuleTransaction;
 pub(super) use self::decision::TransactionContext;
 use super::batches::Batched;
+use super::contracts::{Kind, Part};
 use super::converter::Converter;
 use super::manifest::TransactionManifest;
 use super::module::{Code, InvalidModule, VariantSchemas, check_rejections, describe_variants};
@@ -55,6 +56,8 @@ struct Participant {
     /// This aggregate's index in the list of participants after duplicates are removed.
     index: usize,
     kind: Arc<ErasedType>,
+    /// Whether its type has the code that decides the transaction. Only then may that engine decide its commands.
+    is_own: bool,
 }
 
 /// A request's body, before its participants are known.
@@ -183,6 +186,7 @@ impl TransactionCode {
         let (streams, participants) = self.resolve(types, named.participants, layout)?;
         let transaction = ModuleTransaction {
             code: Arc::clone(self),
+            contracts: Arc::clone(types.contracts()),
             participants,
             body,
             trims,
@@ -210,11 +214,21 @@ impl TransactionCode {
                 let reason = format!("there is no aggregate type `{name}`");
                 return Err(self.invalid_result("participants", &reason).into());
             };
+            let (manifest, part) = (&self.code.manifest, Part::new(Kind::Aggregate, name));
+            if !manifest.is_given(types.contracts(), part) {
+                let owner = types.contracts().owner(part).unwrap_or_default();
+                let path = part.path_in(owner);
+                let reason =
+                    format!("nothing of `{name}` is imported; add a part of `{path}` to `imports`");
+                return Err(self.invalid_result("participants", &reason).into());
+            }
             let index = distinct.insert(stream_name(name, &target.id, None)?)?;
+            let is_own = (kind.rules.module_code()).is_some_and(|it| it.name == self.code.name);
             participants.push(Participant {
                 target,
                 index,
                 kind,
+                is_own,
             });
         }
         Ok((distinct.finish(layout)?, participants))

@@ -393,10 +393,11 @@ impl InboxDefinition {
         })
     }
 
-    /// Checks that a module's mapping has given the command its `retryable`, and no field that its receiver would drop.
+    /// Checks that a module's mapping may send the command, and has given it its `retryable`, and no field that its
+    /// receiver would drop.
     ///
     /// # Errors
-    /// [`MappingError::Module`] or [`MappingError::Unavailable`].
+    /// [`MappingError::Module`].
     pub fn check_body(
         &self,
         types: &TypeRegistry,

@@ -40,6 +40,7 @@ pub use crate::api::transaction::members::InvalidTransaction;
 use crate::format::effects::transactions::name_in;
 use crate::format::record::Record;
 use crate::format::shape::unread::Unread;
+use crate::modules::contracts::Contracts;
 use crate::modules::{Converter, Scripted};
 use crate::replay::fold::guarded;
 use crate::replay::history::{EventForm, RecordedEvent};
@@ -97,6 +98,10 @@ pub struct TypeRegistry {
     transactions: BTreeMap<&'static str, transactions::Named>,
     inboxes: InboxRegistry,
     shapes: Arc<Shapes>,
+    /// What the program exports to modules, as paths in its contract.
+    exported: Vec<&'static str>,
+    /// Empty until modules are added.
+    contracts: Arc<Contracts>,
 }
 
 /// An aggregate type of a module.
@@ -112,6 +117,10 @@ impl DeployedType {
             erased: Arc::new(ErasedType::new(Arc::new(rules), &description)),
             description: Arc::new(description),
         }
+    }
+
+    pub(crate) fn description(&self) -> &TypeDescription {
+        &self.description
     }
 }
 
@@ -148,12 +157,31 @@ impl TypeRegistry {
         }
     }
 
+    /// Lets modules import the parts of the program at or below this path of its contract.
+    #[doc(hidden)]
+    pub fn export(&mut self, path: &'static str) {
+        self.exported.push(path);
+    }
+
+    pub(crate) fn exported_paths(&self) -> &[&'static str] {
+        &self.exported
+    }
+
+    /// The owners and the exports of the revision that this registry belongs to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contracts(&self) -> &Arc<Contracts> {
+        &self.contracts
+    }
+
     /// Returns a copy of this registry that also has the types of the deployed modules.
     pub(crate) fn with_modules<'a>(
         &self,
         deployed: impl Iterator<Item = &'a DeployedType>,
+        contracts: Contracts,
     ) -> Self {
         let mut registry = self.clone();
+        registry.contracts = Arc::new(contracts);
         for DeployedType {
             description,
             erased,

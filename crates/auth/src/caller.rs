@@ -239,6 +239,15 @@ impl Caller {
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Deploy(_)))
     }
 
+    /// Whether the caller has `deploy:*`.
+    pub fn may_deploy_all(&self) -> bool {
+        self.binding.grants.iter().any(|grant| match grant {
+            Grant::Everything => true,
+            Grant::Deploy(names) => names.is_all(),
+            _ => false,
+        })
+    }
+
     /// The command or transaction fields that the caller's roles restrict.
     pub fn restricted_fields(&self, need: Need<'_>) -> Vec<&str> {
         let grants = self.binding.grants.iter();

@@ -372,7 +372,8 @@ impl Reader<'_> {
             return self.refuse(item.span(), CLAIM_FORM);
         };
         let keys = ["view", "principal", "value"];
-        self.known_keys(table, &keys);
+        self.known_keys(table, &["view", "principal", "value", "modules"]);
+        let modules = (table.get("modules")).map_or_else(Vec::new, |it| self.texts("modules", it));
         let [view, principal, value] = keys.map(|key| {
             let text = table.get(key).and_then(Item::as_str).unwrap_or_default();
             if text.is_empty() {
@@ -389,6 +390,7 @@ impl Reader<'_> {
             view,
             principal,
             value,
+            modules: modules.iter().map(|(it, _)| (*it).to_owned()).collect(),
         });
         let line = self.line(item.span());
         self.policy.claims.insert(name.to_owned(), (line, source));

@@ -109,12 +109,12 @@ function columnOf(field) {
  * The columns, other than the key, of a `from` view whose `columns` is a list of names or omitted.
  * @param {Record<string, any>} view
  * @param {string} path
- * @param {Record<string, any> | undefined} aggregate Its type, if the module defines that.
+ * @param {Record<string, any> | undefined} aggregate Its type, if the module defines that or imports its state.
  * @returns {Record<string, unknown>}
  */
 export function derivedColumns({ from, key, columns }, path, aggregate) {
   const advice = 'give each column its type, as in `columns: {title: "text"}`';
-  if (!aggregate) throw new ContractError(`${path}.from names \`${from}\`, which is not a type of this module; correct that, or ${advice}`);
+  if (!aggregate) throw new ContractError(`${path}.from names \`${from}\`, which is not a type of this module; correct that, or import its state`);
   if (columns === undefined && aggregate.present !== undefined) {
     throw new ContractError(`${path} must name its \`columns\`, because it would show the fields that \`present\` of ${from} hides`);
   }

@@ -1,5 +1,5 @@
-// Checks the commands, transactions and calls that a module's code makes for the module itself. The node checks those for
-// other modules, in `actors/src/modules/made.rs`.
+// Checks the commands, transactions and calls that a module's code makes for the module itself. The node checks the
+// others against their imports.
 
 import { droppedField } from "./bodies.js";
 import { clockReadings } from "./clock.js";
@@ -44,7 +44,7 @@ export function deliveredBy({ send, timer, transaction, call }, source) {
  * @returns {{undeclared?: string | undefined, isValid: boolean}} `undeclared` points to a field that the receiver would
  *   drop. `isValid` if a Standard Schema of this module accepts the body, or can tell only on delivery.
  */
-export function inspectMade(module, made) {
+function inspectMade(module, made) {
   const schema = receiverOf(module, made)?.schema;
   if (schema === undefined) return { isValid: false };
   const body = JSON.parse(made.command.body);

@@ -8,7 +8,6 @@ import { withClock } from "./clock.js";
 import { consume, readRecord, receive } from "./inboxes.js";
 import { isPlain, native, seal } from "./json.js";
 import { load } from "./load.js";
-import { inspectMade } from "./made.js";
 import { Runner } from "./runner.js";
 import { certainMismatch, convertedTexts, validate } from "./schema.js";
 import { addedViolation } from "./states.js";
@@ -188,10 +187,6 @@ export function start(definition, cacheBytes, maxStateBytes, nextEvent, randomHe
       runner.enter(type, "", "state");
       const schema = module.aggregates[type].state;
       return { invalid: runner.isCurrent && schema !== undefined ? addedViolation(schema, state, earlier) : undefined };
-    },
-    made({ type, command }) {
-      runner.enter(type, command.name, "schema");
-      return inspectMade(module, { type, command });
     },
     convert({ type, name, body, fields, now }) {
       if (type === null) runner.enter(`the transaction ${name}`, "", "schema");

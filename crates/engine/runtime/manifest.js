@@ -1,9 +1,11 @@
 // Checks the form of a module's default export, and describes it as JSON: its manifest.
 
+import { describeBoundary } from "./contracts.js";
 import { checkReferences } from "./declared.js";
 import { ContractError, fields, isPlain, kindOf, seal, text } from "./json.js";
 import { Mistakes, gather } from "./mistakes.js";
 import { describeFields, jsonSchemaOf } from "./schema.js";
+import { RUNTIME } from "./version.js";
 
 /** @typedef {{pattern: RegExp, rule: string}} NameForm */
 
@@ -24,7 +26,13 @@ const MAX_VERSION = 60_000;
  */
 export function describe(definition) {
   if (definition === undefined) throw new ContractError("the module needs `export default {api: 1, ...}`");
-  const module = fields(definition, "the default export", ["api", "description", "aggregates", "views", "publications", "calls", "inboxes", "transactions", "accepts"]);
+  const isStored = RUNTIME < 2 || !isPlain(definition) || definition.api !== 3;
+  if (!isStored && "accepts" in definition) {
+    throw new ContractError("`accepts` is replaced by `imports`: import the events from the contract that `phalanx modules contract NAME --next FILE` prints");
+  }
+  const groups = ["aggregates", "views", "publications", "calls", "inboxes", "transactions"];
+  const boundary = ["claims", "exports", "imports", ...(isStored ? ["accepts"] : [])];
+  const module = fields(definition, "the default export", ["api", "description", ...groups, ...boundary]);
   const { api } = module;
   if (![1, 2, 3].includes(api)) throw new ContractError("the default export needs `api: 3`, `api: 2` or `api: 1`, the versions that this release runs");
   const { aggregates, inboxes, transactions, views, publications, calls, accepts } = gather({
@@ -58,7 +66,8 @@ export function describe(definition) {
     aggregates,
     views,
     publications,
-    accepts,
+    ...describeBoundary(module, { aggregates, views, transactions, calls }),
+    ...(isStored && { accepts }),
   };
 }
 
@@ -118,7 +127,7 @@ function aggregate(value, path, api) {
     justifications: () => each(it.justifications, `${path}.justifications`, VARIANT, justification),
     rejections: () => rejections(it.rejections, `${path}.rejections`),
     commands: () => each(it.commands, `${path}.commands`, VARIANT, command),
-    events: () => each(it.events, `${path}.events`, VARIANT, event),
+    events: () => each(it.events, `${path}.events`, VARIANT, (one, at) => event(one, at, Object.keys(it.events))),
     isErasable: () => it.erase !== undefined && Boolean(callable(it.erase, `${path}.erase`)),
     unique: () => each(it.unique, `${path}.unique`, VARIANT, (values, at) => ({ codeHash: hash(uniqueRules + String(callable(values, at))) })),
     // Use `in`, so that `present: undefined` (from a mistyped name) is an error. Treating it as omitted would show
@@ -243,8 +252,9 @@ function call(value, path) {
 /**
  * @param {unknown} value
  * @param {string} path
+ * @param {string[]} all The names of its type's events.
  */
-function event(value, path) {
+function event(value, path, all) {
   const isRetired = isPlain(value) && value.replace !== undefined;
   const hooks = isRetired ? ["replace"] : ["evolve", "effects", "reconsider"];
   const it = fields(value, path, ["description", "schema", "version", "upcast", ...hooks]);
@@ -262,6 +272,7 @@ function event(value, path) {
     ...describeFields(it.schema, "output", `${path}.schema`),
     version: current,
     isRetired,
+    ...(isRetired && { replacedBy: all.filter((name) => String(it.replace).split(/["'`]/).includes(name)) }),
     codeHash: hash([it.evolve, it.replace, ...Object.values(upcast)].join()),
     upcastHash: hash(upcasters.join()),
     ...(upcasters.some((upcaster) => upcaster.length > 1) && { readsMeta: true }),

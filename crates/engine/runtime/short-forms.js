@@ -3,6 +3,7 @@
 
 import { isBare, objectSchema } from "./bare-fields.js";
 import { derivedColumns } from "./columns.js";
+import { importsOf } from "./contracts.js";
 import { ContractError, isPlain, text } from "./json.js";
 import { droppingUndeclared, isStandard, validate } from "./schema.js";
 
@@ -29,7 +30,11 @@ export function expand(definition, mistakes) {
     if (!isPlain(it) || it.state === undefined || it.initial !== undefined) return it;
     return { ...it, initial: mistakes.attempt(() => initialOf(it.state, `${path}.state`)) };
   };
-  const typed = mapKeys({ aggregates: mapEach((it, path) => withInitial(withCodes(it, path), path)), transactions: mapEach(withCodes) })(module, "");
+  const typed = mapKeys({
+    aggregates: mapEach((it, path) => withInitial(withCodes(it, path), path)),
+    transactions: mapEach(withCodes),
+    imports: (it) => mistakes.attempt(() => importsOf(it)),
+  })(module, "");
   return mapKeys({ views: mapEach((it, path) => withColumns(it, path, typed, mistakes)) })(typed, "");
 }
 
@@ -84,13 +89,15 @@ export function mapEach(map) {
 }
 
 /**
- * The type that a view names in `from`, if this module defines it.
+ * The type that a view names in `from`, if this module defines it. An imported state counts as one type for each form.
  * @param {Record<string, any>} module
  * @param {Record<string, any>} view
- * @returns {Record<string, any> | undefined}
+ * @returns {Record<string, any>[]}
  */
-export function sourceOf({ aggregates }, { from }) {
-  return isPlain(aggregates) && isPlain(aggregates[from]) && Object.hasOwn(aggregates, from) ? aggregates[from] : undefined;
+export function sourcesOf({ aggregates, imports = [] }, { from }) {
+  if (isPlain(aggregates) && isPlain(aggregates[from]) && Object.hasOwn(aggregates, from)) return [aggregates[from]];
+  const imported = /** @type {import("./contracts.js").Item[]} */ (imports).find((it) => it.kind === "state" && it.subject === from);
+  return imported?.forms?.map(({ schema }) => ({ state: schema })) ?? [];
 }
 
 /**
@@ -135,7 +142,7 @@ function withColumns(view, path, module, mistakes) {
   if (!isPlain(view) || typeof view.from !== "string") return view;
   const { key = DEFAULT_KEY, columns } = view;
   if (columns === undefined || Array.isArray(columns)) {
-    const derived = mistakes.attempt(() => derivedColumns({ ...view, key }, path, sourceOf(module, view)));
+    const derived = mistakes.attempt(() => derivedColumns({ ...view, key }, path, sourcesOf(module, view)[0]));
     return { ...view, key, columns: { [key]: "text", ...derived } };
   }
   const lacksKey = view.key === undefined && isPlain(columns) && !Object.hasOwn(columns, key);

@@ -5,7 +5,7 @@ import { compareColumns } from "./columns.js";
 import { isPlain } from "./json.js";
 import { checkDefined, checkKeywords } from "./keywords.js";
 import { isStandard } from "./schema.js";
-import { mapEach, mapKeys, mapSchemas, sourceOf } from "./short-forms.js";
+import { mapEach, mapKeys, mapSchemas, sourcesOf } from "./short-forms.js";
 import { RUNTIME } from "./version.js";
 
 /** @typedef {import("./mistakes.js").Mistakes} Mistakes */
@@ -76,8 +76,8 @@ export function checkFunctions(definition, mistakes) {
  */
 export function checkColumns(module, mistakes) {
   for (const [name, view] of entriesOf(module.views)) {
-    const aggregate = sourceOf(module, view);
-    if (aggregate && view.row === undefined && isPlain(view.columns)) mistakes.attempt(() => compareColumns(view, `views.${name}`, aggregate, mistakes));
+    if (view.row !== undefined || !isPlain(view.columns)) continue;
+    for (const aggregate of sourcesOf(module, view)) mistakes.attempt(() => compareColumns(view, `views.${name}`, aggregate, mistakes));
   }
 }
 

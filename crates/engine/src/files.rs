@@ -20,6 +20,7 @@ pub(crate) const RUNTIME: &[(&str, &str)] = runtime_files!(
     "declared.js",
     "schema.js",
     "mistakes.js",
+    "contracts.js",
     "manifest.js",
     "metadata.js",
     "bare-fields.js",

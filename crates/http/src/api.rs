@@ -36,6 +36,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         admin::doctor::endpoints(),
         admin::health::endpoints(),
         admin::modules::endpoints(),
+        admin::module_contract::endpoints(),
         admin::module_logs::endpoints(),
         admin::projections::endpoints(),
         admin::standby::endpoints(),

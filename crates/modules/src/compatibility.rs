@@ -8,7 +8,7 @@ use std::fmt;
 
 use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
-use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, Source, Variant};
+use phalanx_actors::modules::manifest::{AggregateManifest, Source, Variant};
 use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_actors::runtime::types::TypeRegistry;
 use schemars::JsonSchema;
@@ -180,62 +180,36 @@ pub(super) fn check_events(
     (reasons, if_stored)
 }
 
-/// Returns the version of each event that the module handles but does not define, keyed by `type/event`. Versions come
-/// from `types`, or from the `deployed` manifests if the event is new.
-pub(super) fn reads(
-    manifest: &Manifest,
+/// Finds the handlers of unbounded modules that would receive a newer event version than they were written for.
+pub(super) fn check_readers(
+    active: &Installed,
+    next: &Installed,
     types: &TypeRegistry,
-    deployed: &[Manifest],
-) -> BTreeMap<String, u16> {
-    let version = move |kind: &str, event: &str| match types.event_version(kind, event) {
-        0 => deployed
-            .iter()
-            .filter_map(|it| it.aggregate(kind))
-            .flat_map(|it| &it.events)
-            .find(|it| it.name == event)
-            .map_or(0, |it| it.version),
-        current => current,
-    };
-    let sources = manifest.readers().flat_map(|(_, reader)| &reader.sources);
-    let outside = sources.filter(|source| manifest.aggregate(&source.name).is_none());
-    let versions = outside.flat_map(|Source { name, events, .. }| {
-        events
-            .iter()
-            .map(move |event| (format!("{name}/{event}"), version(name, event)))
-    });
-    versions.collect()
-}
-
-/// Finds handlers that would receive a newer event version than they were written for.
-pub(super) fn check_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reason> {
+) -> Vec<Reason> {
     let mut reasons = Vec::new();
-    let is_deployed = |module: &str| next.entry(module).revision == next.index.revision;
-    for (name, entry) in &next.index.modules {
-        let (Some(module), Some(version)) = (next.module(name), entry.active()) else {
-            continue;
-        };
-        for (read, current) in reads(module.manifest(), types, &[]) {
-            let (kind, event) = read.split_once('/').unwrap_or_default();
-            let accepted = (module
-                .manifest()
-                .accepts
-                .iter()
-                .filter(|it| it.name == kind))
-            .flat_map(|it| &it.events)
-            .find_map(|it| (it.name == event).then_some(it.version));
-            let known = accepted
-                .max(version.reads.get(&read).copied())
-                .unwrap_or(current);
-            let is_concerned = is_deployed(name)
-                || next
-                    .aggregate(kind)
-                    .is_some_and(|(owner, _)| is_deployed(owner));
-            if current > known && is_concerned {
-                reasons.push(ReasonCode::InUse.because(format!(
-                    "the module `{name}` handles version {known} of the `{kind}` event `{event}`, but would receive \
-                     version {current}. First deploy that module with handlers for both versions, and with `accepts: \
-                     {{{kind}: {{{event}: {current}}}}}`"
-                )));
+    for (name, manifest) in next.manifests().filter(|(_, it)| it.is_unbounded()) {
+        let sources = manifest.readers().flat_map(|(_, reader)| &reader.sources);
+        for source in sources.filter(|it| manifest.aggregate(&it.name).is_none()) {
+            let kind = &source.name;
+            let owner = next.aggregate(kind).map(|(owner, _)| owner);
+            if !next.is_deployed(name) && !owner.is_some_and(|it| next.is_deployed(it)) {
+                continue;
+            }
+            for event in &source.events {
+                let current = types.event_version(kind, event);
+                let accepted = (manifest.accepts.iter().filter(|it| it.name == *kind))
+                    .flat_map(|it| &it.events)
+                    .find_map(|it| (it.name == *event).then_some(it.version));
+                let recorded = (next.entry(name).active())
+                    .and_then(|it| it.reads.get(&format!("{kind}/{event}")).copied());
+                let former = active.aggregate(kind).and_then(|(_, it)| it.event(event));
+                let known = accepted.max(recorded.or(former.map(|it| it.version)));
+                if let Some(known) = known.filter(|it| *it < current) {
+                    reasons.push(ReasonCode::InUse.because(format!(
+                        "the module `{name}` handles version {known} of the `{kind}` event `{event}`, but would receive \
+                         version {current}; first deploy that module with an import of both versions"
+                    )));
+                }
             }
         }
     }
@@ -422,18 +396,13 @@ Some(_) => {}
         if kind != TRANSACTION_TYPE && command(next, kind, name).is_none() {
             removed.push(format!("the command `{name}` of `{kind}`"));
         }
-        let sends = seems_to_send(kind, name);
-        warnings.extend(senders(next, kind, name).map(|module| format!(
-            "the module `{module}` {sends}, and this deployment changes or removes its definition. If the effect is \
-             no longer valid, the command that sends it will fail"
-        )));
     }
     if !removed.is_empty() {
         let removed = removed.join(", ");
         warnings.insert(
             0,
             format!(
-                "this version removes {removed}; clients and modules that depend on anything removed will fail"
+                "this version removes {removed}; clients that depend on anything removed will fail"
             ),
         );
     }
@@ -449,37 +418,6 @@ fn store_change_warnings(active: &Installed, next: &Installed) -> Vec<String> {
         (from != to).then(|| format!("the view `{name}` moves from the store `{from}` to `{to}`"))
     });
     warnings.collect()
-}
-
-/// The text that describes one of the [`senders`] in plans and warnings.
-pub(super) fn seems_to_send(kind: &str, name: &str) -> String {
-    match kind {
-        TRANSACTION_TYPE => format!("appears to send the transaction `{name}`"),
-        _ => format!("appears to send the command `{name}` to `{kind}`"),
-    }
-}
-
-/// The modules outside this deployment whose source mentions `kind` and `command`. Effects are not declared, so this
-/// is a guess.
-pub(super) fn senders<'a>(
-    next: &'a Installed,
-    kind: &str,
-    command: &str,
-) -> impl Iterator<Item = &'a String> {
-    let others = next
-        .index
-        .modules
-        .iter()
-        .filter(|(_, it)| it.revision < next.index.revision);
-    others.filter_map(move |(name, entry)| {
-        let source = next.texts.get(&entry.active()?.sha256)?;
-        let quotes = |word| source.split(['"', '\'', '`']).any(|it| it == word);
-        let has_kind = match kind {
-            TRANSACTION_TYPE => source.contains("transaction"),
-            _ => quotes(kind),
-        };
-        (has_kind && quotes(command)).then_some(name)
-    })
 }
 
 /// The events whose schema changes within one version, as (aggregate type, old, new).

@@ -1,6 +1,8 @@
 //! Checks versions of modules, stores them and activates them on every shard, as one revision.
 
+pub(crate) mod access;
 mod checks;
+pub(crate) mod contracts;
 mod endpoints;
 pub(crate) mod pins;
 mod policy;
@@ -53,8 +55,8 @@ pub enum Candidate {
 #[derive(Debug, Clone, Copy)]
 pub struct DeployOptions {
     pub dry_run: bool,
-    /// Allows the loss of fields and values that stored events or pending commands have, or that other modules read, and
-    /// of reads on which `present` fails. Also allows the removal of a protection.
+    /// Allows the loss of fields and values that stored events or pending commands have, and of reads on which `present`
+    /// fails. Also allows the removal of a protection, and of an import that the active version has used.
     pub accept_loss: bool,
     /// Keeps a view's rows when its code changes, instead of rebuilding the view.
     pub keep_rows: bool,
@@ -68,6 +70,8 @@ pub struct Deployment {
     pub candidates: BTreeMap<String, Candidate>,
     pub options: DeployOptions,
     pub principal: Option<String>,
+    /// The stored modules that the caller may deploy; `None` with `deploy:*`, and without `[auth]`.
+    pub permitted: Option<BTreeSet<String>>,
     /// The claims about callers that the access policy reads from views. The deployment must not break those views.
     pub claims: Vec<Arc<ClaimSource>>,
     /// Holds the policy that the new code is checked against; `None` without `[auth]`.
@@ -256,6 +260,10 @@ impl Modules {
             manifest: stored.unwrap_or_else(|| loaded.manifest.into()),
             principal: deployment.principal.clone(),
         };
+        match serde_json::from_str::<Manifest>(&new.manifest) {
+            Ok(manifest) => self.check_access(deployment, name, &manifest, before)?,
+            Err(error) => return Err(LoadError::Invalid(error.into()).into()),
+        }
         let mut warnings = Vec::new();
         if new.known.is_none() {
             self.router
@@ -321,12 +329,7 @@ impl Modules {
         outbox: Option<&Outbox>,
     ) -> Result<Proposal, DeployError> {
         let options = deployment.options;
-        let (mut index, texts) = self.loader.propose(
-            before,
-            revision,
-            versions,
-            Some(&self.model.current_types()),
-        )?;
+        let (mut index, texts) = self.loader.propose(before, revision, versions)?;
         for entry in index
             .modules
             .values_mut()
@@ -373,7 +376,7 @@ impl Modules {
         let reviewer = Reviewer {
             before,
             next: &next,
-            accepts_loss: options.accept_loss,
+            deployment,
             is_development: self.loader.is_development,
         };
         let unprotected = Box::pin(self.removed_protections(before, &next)).await?;
@@ -405,8 +408,10 @@ impl Modules {
         texts.remove(&next.sha256);
         index.archive(&mut texts).map_err(LoadError::from)?;
         let views = before.views().map(|(_, it)| it.reader.name.clone());
-        let rebuilds = views.filter(|view| !is_built(&index, view)).collect();
-        let of_endpoints = self.endpoint_warnings(&next).await;
+        let rebuilds = views
+            .filter(|view| !is_built(&index, view) && !deployment.hides_view(before, view))
+            .collect();
+        let of_endpoints = self.endpoint_warnings(deployment, &next).await;
         let mut warnings = [
             review.exposures,
             self.policy_warnings(deployment, before, &next)?,

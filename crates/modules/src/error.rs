@@ -37,6 +37,9 @@ pub enum DeployError {
     Unknown(String),
     #[error("{0}")]
     Invalid(String),
+    /// The caller's permissions or the settings do not allow it.
+    #[error("{0}")]
+    Forbidden(String),
     /// Includes a deployment plan if the checks got as far as replaying a sample of aggregates.
     #[error("the module is incompatible with the cluster's data or code: {}", listed(.0))]
     Incompatible(Vec<Reason>, Option<Box<DeploymentPlan>>),

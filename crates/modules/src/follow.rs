@@ -34,7 +34,7 @@ use super::index::{Index, Texts};
 use super::loader::{EngineOptions, Installed, Loader};
 use super::log::{self, REQUEST_TIMEOUT};
 use super::service::Request;
-use super::{Candidate, Checks, Modules, ViewRunner};
+use super::{Candidate, Checks, Modules, Section, ViewRunner};
 
 /// The revision number of the modules that this node serves. Each deployment raises it on all members. Absent until
 /// the first deployment.
@@ -112,6 +112,7 @@ impl Modules {
             checks: Checks::default(),
             trial: parking_lot::Mutex::default(),
             verify_sample: own.verify_sample,
+            sections: Section::all_in(settings),
             may_lead: settings.node.roles.contains(&Role::Command),
             allows_deployments: own
                 .allow_deploy
@@ -302,7 +303,7 @@ impl Modules {
         }
     }
 
-    pub(crate) fn installed(&self) -> Arc<Installed> {
+    pub fn installed(&self) -> Arc<Installed> {
         Arc::clone(&self.installed.borrow())
     }
 

@@ -133,7 +133,7 @@ pub struct Version {
     pub deployed_at: Timestamp,
     pub deployed_by: Option<String>,
     /// For events defined outside this module, the versions that its handlers were written for, keyed by `type/event`.
-    /// Recorded when this module version is first deployed.
+    /// Only releases up to 0.6.0 have recorded them; later versions have imports.
     pub(super) reads: BTreeMap<String, u16>,
     /// The newest revision that is known to have activated this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]

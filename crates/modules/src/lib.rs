@@ -47,6 +47,8 @@ use tokio::sync::{Mutex, Notify, watch};
 
 pub use self::background::CheckStatus;
 use self::background::Checks;
+use self::deploy::access::Section;
+pub use self::deploy::contracts::next::NextContract;
 pub use self::deploy::{Candidate, DeployOptions, Deployed, Deployment};
 use self::directory::Directory;
 pub use self::error::{DeployError, LoadError};
@@ -89,6 +91,8 @@ pub struct Modules {
     checks: Checks,
     trial: parking_lot::Mutex<Option<loader::trial::Trial>>,
     verify_sample: usize,
+    /// The endpoints, inboxes and sources in this node's settings.
+    sections: Vec<Section>,
     /// Whether this node has the role `command`.
     may_lead: bool,
     pub allows_deployments: bool,

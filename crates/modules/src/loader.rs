@@ -13,11 +13,9 @@ use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, ViewManifes
 use phalanx_actors::modules::{
     Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError, Writers,
 };
-use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_base::settings::ModuleSettings;
 use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Output, Program, RUNTIME};
 
-use super::compatibility;
 use super::deadline::Deadline;
 use super::error::LoadError;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
@@ -140,6 +138,11 @@ impl Installed {
 
     pub(super) fn entry(&self, module: &str) -> &Entry {
         &self.index.modules[module]
+    }
+
+    /// Whether this revision activates a version of the module.
+    pub(super) fn is_deployed(&self, module: &str) -> bool {
+        (self.index.modules.get(module)).is_some_and(|it| it.revision == self.index.revision)
     }
 
     /// The last revision in which a view's code may have changed. This considers the view's own module, and the
@@ -283,34 +286,28 @@ impl Loader {
         impure.map(|(name, _)| name.to_owned()).collect()
     }
 
-    /// Builds the index that activates `versions`, and returns it with their sources and manifests. `types` gives the
-    /// event versions that their handlers expect.
+    /// Builds the index that activates `versions`, and returns it with their sources and manifests.
     pub(super) fn propose(
         &self,
         before: &Installed,
         revision: u64,
         versions: &[NewVersion],
-        types: Option<&TypeRegistry>,
     ) -> Result<(Index, Texts), LoadError> {
         let (mut modules, mut texts) = (Vec::new(), Texts::new());
-        let manifests = versions.iter().map(|it| serde_json::from_str(&it.manifest));
-        let manifests: Vec<Manifest> = manifests.collect::<Result<_, _>>()?;
-        let reads_of = |it| types.map(|types| compatibility::reads(it, types, &manifests));
-        let reads: Vec<_> = manifests.iter().map(reads_of).collect();
-        for ((new, manifest), reads) in versions.iter().zip(manifests).zip(reads) {
+        for new in versions {
             let version = Version {
                 sha256: add_text(&mut texts, Arc::clone(&new.source)),
                 manifest: add_text(&mut texts, Arc::clone(&new.manifest)),
                 deployed_at: Timestamp::now(),
                 deployed_by: new.principal.clone(),
-                reads: reads.unwrap_or_default(),
+                reads: BTreeMap::new(),
                 activated: None,
             };
             modules.push(Activated {
                 name: &new.name,
                 number: new.number,
                 version: new.known.clone().unwrap_or(version),
-                manifest,
+                manifest: serde_json::from_str(&new.manifest)?,
             });
         }
         let mut index = before

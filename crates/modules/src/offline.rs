@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use phalanx_actors::format::modules::{self, Content};
 use phalanx_actors::format::record::Record;
-use phalanx_actors::modules::Revisions;
 use phalanx_actors::modules::manifest::Manifest;
+use phalanx_actors::modules::{Module, Revisions};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::runtime::types::TypeRegistry;
 
@@ -63,7 +63,8 @@ impl OfflineModules {
     }
 
     /// Activates a module in memory, without storing it. `old_types` are the aggregate types whose events were exported
-    /// under the first runtime. Their modules keep that runtime, and so do those whose `api` only it runs.
+    /// under the first runtime. Their modules keep that runtime, and so do those whose `api` only it runs, and those
+    /// beside them that read other types without imports.
     pub fn add(
         &mut self,
         name: &str,
@@ -89,11 +90,15 @@ impl OfflineModules {
             manifest: pins::add(&manifest, pins)?,
             principal: None,
         };
-        let (index, texts) =
-            self.loader
-                .propose(before, before.index.revision + 1, &[new], None)?;
+        let (index, texts) = self
+            .loader
+            .propose(before, before.index.revision + 1, &[new])?;
         self.installed = self.loader.load_index(&index, texts, before)?;
         Ok(())
+    }
+
+    pub fn module(&self, name: &str) -> Option<&Module> {
+        self.installed.module(name)
     }
 
     pub fn manifests(&self) -> impl Iterator<Item = &Manifest> {
@@ -133,5 +138,9 @@ impl OfflineModules {
 }
 
 fn is_old(manifest: &Manifest, old_types: &BTreeSet<String>) -> bool {
-    manifest.api < 3 || (manifest.aggregates.iter()).any(|it| old_types.contains(&it.name))
+    let mut sources = manifest.readers().flat_map(|(_, it)| &it.sources);
+    let reads_others = sources.any(|it| manifest.aggregate(&it.name).is_none());
+    manifest.api < 3
+        || (manifest.aggregates.iter()).any(|it| old_types.contains(&it.name))
+        || (reads_others && manifest.imports.is_empty() && !old_types.is_empty())
 }

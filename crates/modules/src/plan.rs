@@ -16,7 +16,7 @@ pub struct DeploymentPlan {
     pub states: Vec<StateChanges>,
     /// The views that are built again. The background check may add others.
     pub views: Vec<PlannedRebuild>,
-    /// Other modules that appear to depend on something that this deployment changes.
+    /// Other modules that this deployment affects, or that it cannot be checked against.
     pub modules: Vec<AffectedModule>,
     /// The pending timers, schedules and effects that are affected by a changed command or call schema.
     pub pending: Vec<PendingCommands>,
@@ -95,7 +95,7 @@ pub struct PlannedRebuild {
 #[non_exhaustive]
 pub struct AffectedModule {
     pub name: String,
-    /// Describes the changed item that this module appears to depend on.
+    /// How it is affected.
     pub detail: String,
 }
 
@@ -109,13 +109,6 @@ pub struct PendingCommands {
     pub count: u64,
     /// The number of these pending commands or calls that have a field which the new schema lacks.
     pub losing: u64,
-}
-
-impl StateChangeKind {
-    /// Whether code that reads the field would no longer find what it expects.
-    pub(crate) fn is_loss(self) -> bool {
-        matches!(self, Self::Removed | Self::Retyped)
-    }
 }
 
 impl StateChanges {

@@ -5,6 +5,7 @@
 //! would block every deployment.
 
 mod findings;
+mod imports;
 mod pending;
 mod presentation;
 mod unique;
@@ -118,6 +119,8 @@ impl Modules {
         comparison.deadline = Some(deadline);
         term.barrier().await?;
         let (journal, shard) = (self.journal.clone(), term.shard());
+        // `phalanx dev` deploys each edit, and has no data to protect.
+        let checks_former_effects = !self.loader.is_development;
         let run = move || {
             let [active, candidate] = comparison.revisions.each_ref().map(|it| &*it.types);
             let mut sampler = Sampler {
@@ -134,7 +137,8 @@ impl Modules {
             };
             // Check pending commands first. This takes no time unless the deployment changes a command's definition.
             let changed = compatibility::changed_commands(&before, &next);
-            sampler.check_pending(&changed, began + trial.time / 2)?;
+            let narrowed = sampler.narrowed_types();
+            sampler.check_pending(&changed, &narrowed, began + trial.time / 2)?;
             for (_, new) in next
                 .aggregates()
                 .filter(|(_, it)| before.aggregate(&it.name).is_none())
@@ -149,6 +153,9 @@ impl Modules {
             for (left, kind) in (1..=kinds.len() as u32).rev().zip(&kinds) {
                 let [old, new] = [&before, &next].map(|it| Some(it.aggregate(kind)?.1));
                 let streams = sampler.choose(kind, trial.streams).map_err(not_ready)?;
+                if checks_former_effects && narrowed.contains(kind) {
+                    (sampler.check_former_effects(kind, &streams)).map_err(not_ready)?;
+                }
                 let manifests = old.zip(new).filter(|_| comparison.has_changed(kind));
                 let time = trial.time.saturating_sub(began.elapsed()) / left;
                 let present = (trial.readers.get(kind))
@@ -192,14 +199,10 @@ struct Sampler<'a> {
 
 impl Sampler<'_> {
     fn check_unused(&mut self, kind: &str) -> Result<(), JournalError> {
-        if let Some((stream, _)) = self
-            .journal
-            .list_streams(self.shard, kind, "", None, 1)?
-            .pop()
-        {
+        let streams = self.journal.list_streams(self.shard, kind, "", None, 1)?;
+        if !streams.is_empty() {
             let detail = format!(
-                "the new aggregate type `{kind}` already has stored events that were written by different code, for \
-                 example in {stream}"
+                "the new aggregate type `{kind}` already has stored events that were written by different code"
             );
             self.found
                 .reasons

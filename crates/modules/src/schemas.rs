@@ -2,6 +2,7 @@
 //! `maxLength` are ignored, because a module may tighten them even though older stored events violate them.
 
 pub(crate) mod fields;
+pub(crate) mod fit;
 
 use std::collections::{BTreeMap, BTreeSet};
 

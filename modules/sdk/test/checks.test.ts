@@ -110,18 +110,22 @@ test("a body for another module fails when it is made, and an older module's is 
   const body = { nmae: "Ada" };
   const call = { endpoint: "bank", schema: { name }, request: () => ({}), response: () => ({ output: null }) };
   const transaction = { schema: { name }, participants: () => [{ type: "t", id: "a" }], decide: () => [] };
-  const receiver = { ...definition({ body: { name } }), calls: { charge: call }, transactions: { Book: transaction } };
+  const receiver = { ...definition({ body: { name } }), calls: { charge: call }, transactions: { Book: transaction }, exports: "all" };
+  const forms = [{ schema: { type: "object", properties: { name: { type: "string" } }, additionalProperties: false } }];
+  const parts = [{ kind: "command", subject: "t", member: "Set" }, { kind: "transaction", subject: "Book" }, { kind: "call", subject: "charge" }];
+  const imports = parts.map((it) => ({ module: "receiver", ...it, forms }));
   const worldOf = (api: number, sent: object): any => {
     const sender = definition({ effects: () => [sent] }).aggregates.t;
-    return world({ api, aggregates: { sender }, inboxes: { shop: { id: () => 1, map: () => [{ ...sent, retryable: [] }] } } }, receiver).endpoint("bank", () => ({}));
+    const inboxes = { shop: { id: () => 1, map: () => [{ ...sent, retryable: [] }] } };
+    return world({ api, aggregates: { sender }, inboxes, ...(api === 3 && { imports }) }, receiver).endpoint("bank", () => ({}));
   };
   const [send, transact] = [{ send: "t", id: "a", command: "Set", body }, { transaction: "Book", body }];
   for (const sent of [send, transact, { call: "charge", body }]) {
-    assert.throws(() => worldOf(3, sent).send("sender", "a", "Set"), /has \/nmae, which its schema does not declare/);
+    assert.throws(() => worldOf(3, sent).send("sender", "a", "Set"), /the body for the import .* but has nmae/);
     worldOf(2, sent).send("sender", "a", "Set").thenAccepted();
   }
   for (const sent of [send, transact]) {
-    assert.throws(() => worldOf(3, sent).receive("shop", {}), /has \/nmae/);
+    assert.throws(() => worldOf(3, sent).receive("shop", {}), /but has nmae/);
     worldOf(2, sent).receive("shop", {}).thenAccepted();
   }
 });

@@ -102,6 +102,12 @@ export default defineModule({
   api: 3,
   aggregates: { member, course },
   transactions: { Enrol },
+  claims: ["emails"],
+  exports: {
+    aggregates: { member: { commands: ["Note"], events: ["Applied", "Admitted", "Billed", "Paid", "Reminded", "Noted"], state: true } },
+    views: ["members"],
+    calls: ["charge"],
+  },
   calls: {
     charge: {
       endpoint: "payments",

@@ -6,6 +6,8 @@ import { test } from "node:test";
 import { buildSync } from "esbuild";
 import { testkit } from "phalanx-sdk/testing";
 
+import { rust } from "./rust.contract.js";
+
 const count = { type: "object", properties: { n: { type: "integer" } }, required: ["n"], additionalProperties: false };
 
 const accept = (_: any, body: any) => [{ type: "Set", data: body }];
@@ -71,12 +73,13 @@ test("states are frozen JSON, and evolve is pure", () => {
 });
 
 test("an effect must fit its target", () => {
-  const effect = (it: object) => () => set({ event: { effects: () => [it] } });
+  const effect = (it: object) => () => set({ event: { effects: () => [it] }, claims: ["names"], imports: [rust] });
+  const body = { amount_cents: 1 };
   assert.throws(effect({ timer: "t", at: 0, command: "Reset" }), /`Reset` is not one of the commands of counter: Set/);
   assert.throws(effect({ send: "counter", id: "c", command: "Set" }), /`Set` for counter violates its schema/);
-  assert.throws(effect({ send: "account", id: "a/b", command: "Deposit" }), /"a\/b" is not a valid id/);
+  assert.throws(effect({ send: "account", id: "a/b", command: "Deposit", body }), /"a\/b" is not a valid id/);
   assert.throws(effect({ claim: "names", value: "ada", done: { command: "Set" } }), /violates its schema/);
-  effect({ send: "account", id: "acme!a-1", command: "Deposit" })();
+  effect({ send: "account", id: "acme!a-1", command: "Deposit", body })();
 });
 
 test("a row must fit its columns", () => {

@@ -1,11 +1,13 @@
 // Compile-only type tests for calls, cron timers, inboxes, transactions, tables and `world`.
 
-import { defineAggregate, defineCall, defineModule, defineTransaction, type Call, type CloudEvent } from "phalanx-sdk";
+import { defineAggregate, defineCall, defineModule, defineTransaction, type BodyOf, type Call, type CloudEvent, type DataOf } from "phalanx-sdk";
 import { testkit, world } from "phalanx-sdk/testing";
 import { z } from "zod";
 import club from "./club.js";
 import { is } from "./is.js";
+import { rust } from "./rust.contract.js";
 import { cart, stock } from "./shop.js";
+import type { warehouse } from "./warehouse.contract.js";
 
 const price = z.object({ cents: z.int(), currency: z.string().default("eur") });
 const charge = defineCall({ endpoint: "payments", schema: price, request: (form) => ({ form }), response: () => ({ output: null }) });
@@ -30,16 +32,16 @@ defineAggregate({
   },
 });
 
-const Buy = defineTransaction({ cart, stock }, {
+const Buy = defineTransaction({ cart, stock, account: rust.aggregates.account }, {
   schema: z.object({ cart: z.string(), items: z.array(z.string()) }),
   rejections: { short: z.object({ left: z.int() }) },
   participants: (body) => [{ type: "cart", id: body.cart }, { type: "account", id: "a" }, ...body.items.map((id) => ({ type: "stock" as const, id }))],
   decide: ([basket, account, ...stocks], body, { sequences }) => {
     is<"open" | "ordered">()(basket.status, true);
-    is<any>()(account, true);
+    is<boolean>()(account.is_open, true);
     is<number[]>()(stocks.map((it) => it.left), true);
     if (sequences[0] === 0) return { rejection: "short", left: 0 };
-    if (account.isOpen) return [{ send: "account", id: "a", command: "Anything" }, { send: "cart", id: body.cart, command: "Order" }];
+    if (account.is_open) return [{ send: "account", id: "a", command: "Deposit", body: { amount_cents: 1 } }, { send: "cart", id: body.cart, command: "Order" }];
     return body.items.map((id) => ({ send: "stock", id, command: "Take", body: { count: 1 } }));
   },
 });
@@ -59,6 +61,8 @@ const product = defineModule({
   api: 3,
   aggregates: { cart, stock },
   transactions: { Buy },
+  claims: ["carts"],
+  imports: [rust],
   calls: {
     charge,
     refund: {
@@ -144,3 +148,12 @@ memory.send("cart", "c", "Order").thenRejected("sold-out");
 memory.transact("Buy", { cart: "c" });
 // @ts-expect-error There is no such inbox.
 memory.receive("other", {});
+
+// A contract's schemas give the types. One that announces a change has two forms.
+is<{ count: number; note?: string }>()({ count: 1 } as BodyOf<typeof warehouse.aggregates.product.commands.Reserve>, true);
+export const forms = [
+  { schema: { type: "object", properties: { a: { enum: ["x", "y"] }, old: { type: ["string", "null"] } } } },
+  { schema: { type: "object", properties: { a: { $ref: "#/$defs/a" } }, required: ["a"], $defs: { a: { const: "x" } } } },
+] as const;
+is<{ a: "x" }>()({ a: "x" } as BodyOf<{ forms: typeof forms }>, true);
+is<{ a?: "x" | "y"; old?: string | null } | { a: "x" }>()({} as DataOf<{ forms: typeof forms }>, true);

@@ -1,14 +1,9 @@
 // A second module, which reads the events of `club.ts` and sends it commands.
 
-import { defineAggregate, defineModule, type EventsOf, type ManyRows, type Meta } from "phalanx-sdk";
+import { defineAggregate, defineModule, type ManyRows, type Meta } from "phalanx-sdk";
 import { z } from "zod";
-import { DELAY_MS, type member } from "./club.js";
-
-declare module "phalanx-sdk" {
-  interface ForeignEvents {
-    member: EventsOf<typeof member>;
-  }
-}
+import { club } from "./club.contract.js";
+import { DELAY_MS } from "./club.js";
 
 const survey = defineAggregate({
   justifications: { test: 1000 },
@@ -30,6 +25,7 @@ const record = (_: unknown, { id, sequence, time, principal, occurredAt }: Meta,
 export default defineModule({
   api: 3,
   aggregates: { survey },
+  imports: [club.aggregates.member, club.views.members],
   views: {
     senders: {
       scope: "aggregate",

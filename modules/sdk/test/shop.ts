@@ -2,12 +2,7 @@
 
 import { defineAggregate, defineModule, type Send } from "phalanx-sdk";
 import { z } from "zod";
-
-declare module "phalanx-sdk" {
-  interface ForeignEvents {
-    account: { MoneyDeposited: { amount_cents: number } };
-  }
-}
+import { rust } from "./rust.contract.js";
 
 export const stock = defineAggregate({
   initial: { left: 0 },
@@ -74,6 +69,8 @@ export const cart = defineAggregate({
 export default defineModule({
   api: 3,
   aggregates: { stock, cart },
+  claims: ["carts"],
+  imports: [rust.aggregates.account.events.MoneyDeposited],
   views: {
     stocks: { from: "stock", key: "id", columns: { id: "text", left: "integer" } },
     open_carts: {

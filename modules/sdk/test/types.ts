@@ -6,6 +6,7 @@ import { testkit } from "phalanx-sdk/testing";
 import * as v from "valibot";
 import { z } from "zod";
 import { is } from "./is.js";
+import { rust } from "./rust.contract.js";
 import shop, { cart, stock } from "./shop.js";
 
 const name = z.object({ name: z.string() });
@@ -139,6 +140,8 @@ export const send: Send<typeof stock> = { send: "stock", id: "a", command: "Take
 defineModule({
   api: 3,
   aggregates: { cart, lamp },
+  claims: ["carts", "names"],
+  imports: [rust],
   views: {
     good: {
       key: "id",
@@ -166,7 +169,7 @@ defineModule({
       row: ({ items }) => (is<readonly string[]>()(items, true), { count: items.length }),
     },
     foreign: { from: "account", key: "id", columns: { id: "text" }, onDemand: true, store: "reports" },
-    // @ts-expect-error The type is neither in the module nor in `ForeignEvents`.
+    // @ts-expect-error The type is neither in the module nor imported.
     from: { from: "crat", key: "id", columns: { id: "text" } },
     // @ts-expect-error `count` is a number.
     row: { from: "cart", key: "id", columns: { id: "text", count: "integer" }, row: () => ({ count: "1" }) },
@@ -176,7 +179,7 @@ defineModule({
     index: { key: "id", columns: { id: "text" }, indexes: [["name"]] },
     // @ts-expect-error The event is not declared.
     event: { key: "id", columns: { id: "text" }, on: { cart: { Emptied: () => {} } } },
-    // @ts-expect-error The type is neither in the module nor in `ForeignEvents`.
+    // @ts-expect-error The type is neither in the module nor imported.
     type: { key: "id", columns: { id: "text" }, on: { crat: {} } },
   },
   publications: {

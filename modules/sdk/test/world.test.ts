@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { testkit, world } from "phalanx-sdk/testing";
+import { club as contract } from "./club.contract.js";
 import club, { DELAY_MS } from "./club.js";
 import diary from "./diary.js";
 import reports from "./reports.js";
@@ -77,7 +78,7 @@ test("an erasure frees the claims that it releases", () => {
 
 test("another module sees the state after each event of a command", () => {
   const on = { member: { Noted: (_data: object, _meta: object, { paid }: any) => ({ type: "paid", data: { paid } }) } };
-  const reader = having(() => [], { publications: { notes: { withState: true, events: { paid: { type: "object" } }, on } } });
+  const reader = having(() => [], { imports: [contract], publications: { notes: { withState: true, events: { paid: { type: "object" } }, on } } });
   const memory = world<{ api: number }[]>(club, reader).endpoint("payments", () => charged);
   memory.send("member", "ada", "Register", email);
   memory.send("member", "ada", "Pay", { card: "visa" });
@@ -117,8 +118,8 @@ test("a refusal that the test has not expected fails its next step", () => {
 
 test("what a node would refuse or park throws, and names its cause", () => {
   const pay = (handler: any) => withAda().endpoint("payments", handler).send("member", "ada", "Pay", { card: "visa" });
-  const go = (effect: object) => world<{ api: number }[]>(club, having(() => [effect])).send("a", "1", "Go");
-  const view = (keys: object) => world(club, having(() => [], { views: { v: { key: "id", columns: { id: "integer" }, ...keys } } }));
+  const go = (effect: object) => world<{ api: number }[]>(club, having(() => [effect], { imports: [contract] })).send("a", "1", "Go");
+  const view = (keys: object) => world(club, having(() => [], { imports: [contract], views: { v: { key: "id", columns: { id: "integer" }, ...keys } } }));
   const on = { member: { Paid() {} } };
   const Stray = { participants: () => [{ type: "a", id: "1" }], decide: () => [{ send: "a", id: "2", command: "Go" }] };
   const cases: [() => unknown, RegExp][] = [
@@ -133,15 +134,15 @@ test("what a node would refuse or park throws, and names its cause", () => {
     [() => pay(async () => charged), /an instance of Promise/],
     [() => pay(() => ({ status: 500 })), /`charge` has failed 100 times: status 500/],
     [() => pay(() => ({ json: { id: 7 } })), /`Confirm` for member\/ada violates its schema at \/receipt\/id/],
-    [() => go({ call: "charge", body: { card: 1 } }), /the call `charge` violates its schema at \/card/],
-    [() => go({ send: "account", id: "1", command: "Go" }), /`account` is not one of the world's aggregates/],
+    [() => go({ call: "charge", body: { card: 1 } }), /`club.calls.charge` violates its schema at \/card/],
+    [() => go({ send: "account", id: "1", command: "Go" }), /`account` is not in the module/],
     [() => go({ send: "a", id: "1", command: "Go" }), /looks like a loop/],
     [() => go({ timer: "t", at: 0, command: "Go" }), /looks like a loop/],
     [() => go({ cancel: "" }), /1 to 200 bytes/],
     [() => world(having(() => [], { transactions: { Stray } })).transact("Stray"), /a\/2, which is not one of its `participants`/],
     [() => world(having(() => [], { aggregates: { b: { rejections: { no: { properties: { status: {} } } } } } })), /`status`, which is reserved/],
     [() => world(club, club), /`member` is declared in the aggregates of two modules/],
-    [() => view({ on: { member: { Payed() {} } } }), /`Payed` is not one of the events of member/],
+    [() => view({ on: { member: { Payed() {} } } }), /add `club.aggregates.member.events.Payed` to `imports`/],
     [() => view({ on }), /would keep the rows of an erased `member`/],
     [() => view({ on, keepsErased: true, links: { to: { column: "id", view: "members" } } }), /key has a different type/],
   ];

@@ -1,5 +1,6 @@
 // Aggregates: their definition, and the types that follow from it.
 
+import type { ContractType, ImportedTypes, Items } from "./contracts.js";
 import type { Meta } from "./readers.js";
 import type { Fields, FieldsSchema, Frozen, IfTyped, Input, Json, JsonSchema, Literals } from "./schema.js";
 import type { OneEvent, Output, Outputs, Returns, StandardSchema } from "./schema.js";
@@ -60,11 +61,12 @@ export interface Aggregate<T extends AggregateTypes, _Written = unknown> {
 }
 
 export type AnyAggregate = Aggregate<AggregateTypes>;
-export type TypesOf<A> = A extends Aggregate<infer T> ? T : { state: any; commands: Untyped; events: Untyped; rejections: Untyped };
+export type TypesOf<A> =
+  A extends Aggregate<infer T> ? T : A extends ContractType ? ImportedTypes<Items<A>> : { state: any; commands: Untyped; events: Untyped; rejections: Untyped };
 type Untyped = Record<string, Record<string, any>>;
 
 export type StateOf<A> = Frozen<TypesOf<A>["state"]>;
-/** Maps an aggregate's event names to their data types. Use it for an entry of `ForeignEvents`. */
+/** Maps an aggregate's event names to their data types. */
 export type EventsOf<A> = TypesOf<A>["events"];
 /** Any event of the aggregate `A`, as `{type, data}`. */
 export type EventOf<A> = OneEvent<EventsOf<A>>;
@@ -72,7 +74,7 @@ export type EventOf<A> = OneEvent<EventsOf<A>>;
 export type CommandOf<A> = OneCommand<TypesOf<A>["commands"]>;
 /**
  * Checks a command for another aggregate: `{send: "seat", id, command: "Hold", body} satisfies Send<typeof seat>`.
- * Only a type of another module needs this. Two aggregates cannot use it for each other.
+ * `defineModule` checks it too, but names only the function. Two aggregates cannot use it for each other.
  */
 export type Send<A> = { send: string; id: string; done?: Literals; rejected?: Literals } & CommandOf<A>;
 
@@ -111,7 +113,7 @@ interface Cron {
   at?: never;
 }
 
-/** A request to run a named transaction, which may be defined in any module or in Rust. */
+/** A request to run a named transaction, which the module defines or imports. */
 export interface SentTransaction {
   transaction: string;
   body?: AnyBody;

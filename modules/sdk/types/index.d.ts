@@ -2,6 +2,7 @@
 
 import type { Aggregate, AnyAggregate, ByCode, Definition, Types } from "./aggregate.js";
 import type { CallDefinition } from "./calls.js";
+import type { Contract, ContractType, Exports, ImportedAggregates, Items } from "./contracts.js";
 import type { Capture, Mistakes } from "./mistakes.js";
 import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefinition } from "./senders.js";
 import type { AllColumns, OptionOf, PrivateTables, Publication, Sources, StateSource, TablesOf, View, WrittenView } from "./readers.js";
@@ -9,39 +10,42 @@ import type { Input, Outputs } from "./schema.js";
 
 export type { Aggregate, Caller, CommandOf, Context, Effect, EventOf, EventsOf, Metadata, Random, Send, StateOf } from "./aggregate.js";
 export type { Call, CallRequest, CallResponse, CallResult } from "./calls.js";
+export type { BodyOf, DataOf } from "./contracts.js";
 export type { CloudEvent, SourceRecord, Transact, Transaction, TransactionContext } from "./senders.js";
-export type { Column, ForeignEvents, ManyRows, Meta, Row } from "./readers.js";
+export type { Column, ManyRows, Meta, Row } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
 /** Messages about mistakes take the place of `api`, so that `tsc` prints them. */
 type ApiOr<Messages> = [Messages] extends [never] ? 3 : Messages;
 
-/** The members that `Module` and `WrittenModule` share. */
-interface Members<Aggregates, Publications, Calls, InboxName extends string, Transactions> {
+/** The members that `Module` and `WrittenModule` share. `Foreign` has the imported aggregates. */
+interface Members<Aggregates, Publications, Calls, InboxName extends string, Transactions, Foreign> {
   description?: string;
   /** The results of `defineAggregate`, keyed by type name. A name has 1 to 64 characters of a-z, 0-9 and _. */
   aggregates?: Aggregates;
-  publications?: { [Name in keyof Publications]: Publication<NoInfer<Aggregates>, Publications[Name]> };
+  publications?: { [Name in keyof Publications]: Publication<NoInfer<Aggregates & Foreign>, Publications[Name]> };
   calls?: { [Name in keyof Calls]: CallDefinition<Calls[Name]> };
-  inboxes?: Record<InboxName, Inbox<NoInfer<Aggregates>>>;
+  inboxes?: Record<InboxName, Inbox<NoInfer<Aggregates & Foreign>>>;
   /** The results of `defineTransaction`, keyed by transaction name. */
   transactions?: Transactions;
-  /** The versions of other modules' events that this module's handlers support, such as `{seat: {Held: 2}}`. */
-  accepts?: Record<string, Record<string, number>>;
 }
 
 /** What `defineModule` returns. `Views` has all columns of each view, and `Tables` those of its private tables. */
-export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}, InboxName extends string = never, Transactions = {}>
-  extends Members<Aggregates, Publications, Calls, InboxName, Transactions> {
+export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}, InboxName extends string = never, Transactions = {}, Foreign = {}>
+  extends Members<Aggregates, Publications, Calls, InboxName, Transactions, Foreign> {
   api: 3;
+  exports?: "all" | object;
+  imports?: readonly Contract[];
+  claims?: readonly string[];
   views?: {
-    [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>> & NoInfer<StateSource<Aggregates, Views[Name]>>;
+    [Name in keyof Views]: View<Sources<NoInfer<Aggregates & Foreign>>, Views[Name], NoInfer<TablesOf<Tables, Name>>> &
+      NoInfer<StateSource<Aggregates & Foreign, Views[Name]>>;
   } & ViewTables<Tables>;
 }
 
 /** What `defineModule` takes. */
-interface WrittenModule<Api, Aggregates, Views, Publications, Calls, InboxName extends string, Transactions>
-  extends Members<Aggregates, Publications, Calls, InboxName, Transactions> {
+interface WrittenModule<Api, Aggregates, Views, Publications, Calls, InboxName extends string, Transactions, Imports, Claim>
+  extends Members<Aggregates, Publications, Calls, InboxName, Transactions, Imported<Imports>> {
   /**
    * The version of the module API, which is 3.
    *
@@ -49,7 +53,16 @@ interface WrittenModule<Api, Aggregates, Views, Publications, Calls, InboxName e
    */
   api: Api;
   views?: Views;
+  /** What other modules may import. Everything else is private. */
+  exports?: NoInfer<Exports<Aggregates, Views, Transactions>>;
+  /** What the module uses of others: their contracts, or parts of them, from `phalanx modules contract`. */
+  imports?: Imports;
+  /** The namespaces in which the module's effects claim values. `handle` also covers `handle:acme`. */
+  claims?: readonly Claim[];
 }
+
+type ItemsIn<Imports> = Imports extends readonly (infer Part)[] ? Items<Part> : never;
+type Imported<Imports> = ImportedAggregates<ItemsIn<Imports>>;
 
 type ViewTables<Tables> = { [Name in keyof Tables]: PrivateTables<Tables[Name]> };
 
@@ -92,11 +105,11 @@ export function defineCall<Schema = unknown>(call: CallDefinition<Schema>): Call
 
 /**
  * Infers the types of a transaction's states from its participants. It returns its second argument.
- * @param aggregates The participants' aggregate definitions, keyed by type name. Types that are declared in
- * `ForeignEvents` may be left out.
+ * @param aggregates The participants' aggregate definitions, keyed by type name. For another module's type, give its
+ * part of the contract, such as `warehouse.aggregates.product`.
  */
 export function defineTransaction<
-  Aggregates extends Record<string, AnyAggregate>,
+  Aggregates extends Record<string, AnyAggregate | ContractType>,
   const Participants extends readonly Participant<NoInfer<Aggregates>>[],
   Schema = unknown,
   Rejections = {},
@@ -118,12 +131,14 @@ export function defineModule<
   const Written = {},
   const From = {},
   const Keys = {},
+  const Imports extends readonly Contract[] = [],
+  Claim extends string = never,
   Whole = unknown,
 >(
   module: WrittenModule<
-    ApiOr<NoInfer<Mistakes<Whole, Aggregates, Transactions, Calls>>>,
+    ApiOr<NoInfer<Mistakes<Whole, Aggregates, Transactions, Calls, ItemsIn<Imports>, Claim>>>,
     Aggregates,
-    WrittenViews<Aggregates, Written, Tables, From, Keys> & ViewTables<Tables>,
-    Publications, Calls, InboxName, Transactions
+    WrittenViews<Aggregates & Imported<Imports>, Written, Tables, From, Keys> & ViewTables<Tables>,
+    Publications, Calls, InboxName, Transactions, Imports, Claim
   > & Capture<Whole>,
-): Module<Aggregates, ViewColumns<Aggregates, Written, From, Keys>, Publications, Tables, Calls, InboxName, Transactions>;
+): Module<Aggregates, ViewColumns<Aggregates & Imported<Imports>, Written, From, Keys>, Publications, Tables, Calls, InboxName, Transactions, Imported<Imports>>;

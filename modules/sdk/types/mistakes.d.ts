@@ -4,7 +4,8 @@
 // repeat those of `defineAggregate`, whose errors are long, and which misses them where no command or no event has a schema.
 
 import type { Aggregate, TypesOf } from "./aggregate.js";
-import type { ForeignEvents, OptionOf } from "./readers.js";
+import type { BodyOf, ImportedAggregates, OfKind, SubjectOf } from "./contracts.js";
+import type { OptionOf } from "./readers.js";
 import type { Input, Json } from "./schema.js";
 import type { Transaction } from "./senders.js";
 
@@ -79,15 +80,26 @@ type Compare<Subject extends string, Given, Wanted> = Given extends unknown
 
 // Checking one returned value.
 
-/** What a module's effects can address, each as a map from names to bodies. */
-interface Targets<Written, Aggregates, Transactions, Calls> {
-  types: { [Type in keyof Aggregates]: TypesOf<Aggregates[Type]>["commands"] };
-  transactions: { [Name in keyof Transactions]: Transactions[Name] extends Transaction<infer T> ? T["body"] : any };
-  calls: { [Name in keyof Part<Written, "calls">]: Input<OptionOf<Calls, Name>> };
+type BodiesOf<All> = { [It in All as SubjectOf<It>]: BodyOf<It> };
+type CommandsOf<Aggregates> = { [Type in keyof Aggregates]: TypesOf<Aggregates[Type]>["commands"] };
+
+/** What a module can use. The first four map names to bodies, and the others are unions of names. */
+interface Targets<Written, Aggregates, Transactions, Calls, Imports, Claim> {
+  types: CommandsOf<Aggregates>;
+  imported: CommandsOf<ImportedAggregates<Imports>>;
+  transactions: { [Name in keyof Transactions]: Transactions[Name] extends Transaction<infer T> ? T["body"] : any } & BodiesOf<OfKind<Imports, "transaction">>;
+  calls: { [Name in keyof Part<Written, "calls">]: Input<OptionOf<Calls, Name>> } & BodiesOf<OfKind<Imports, "call">>;
+  participants: keyof Aggregates | keyof ImportedAggregates<Imports>;
+  states: keyof Aggregates | SubjectOf<OfKind<Imports, "state">>;
+  erasable: keyof Aggregates | SubjectOf<OfKind<Imports, "erase">>;
+  views: keyof Part<Written, "views"> | SubjectOf<OfKind<Imports, "view">>;
+  claims: Claim | SubjectOf<OfKind<Imports, "claim">>;
 }
 
-type UnknownType<Type, Types> =
-  `the module has no type '${Exclude<Literal<Type>, keyof Types | keyof ForeignEvents>}'. If it is defined elsewhere, add it to ForeignEvents`;
+type NotImported<Path> = `if another module exports it, add its ${Path & string} to imports`;
+type UnknownType<Type, Known, Rest extends string = "", Name = Exclude<Literal<Type>, Known>> = Name extends string
+  ? `the module has no type '${Name}'; ${NotImported<`aggregates.${Name}${Rest}`>}`
+  : never;
 
 /** Phalanx fills the field that a reply names in `field`. */
 type WithoutField<Body, Field> = [Field] extends [never] ? Body : Body extends unknown ? Omit<Body, Field & string> & Partial<Body> : never;
@@ -101,13 +113,21 @@ type InCommand<Message, Type extends string, Bodies> = Message extends { command
     : never
   : never;
 
-type InSend<Effect, Types, Type = Literal<Get<Effect, "send">>> = Type extends keyof Types & string
+type InSend<Effect, Types, Imported, Type = Literal<Get<Effect, "send">>, Name = Literal<Get<Effect, "command">>> = Type extends keyof Types & string
   ? InCommand<Effect, Type, Types[Type]>
-  : UnknownType<Type, Types>;
+  : Type extends keyof Imported & string
+    ? Name extends keyof Imported[Type]
+      ? InCommand<Effect, Type, Imported[Type]>
+      : `the command ${Type}.${Name & string} is not imported; ${NotImported<`aggregates.${Type}.commands.${Name & string}`>}`
+    : UnknownType<Type, never, `.commands.${Or<Name, "NAME"> & string}`>;
 
 type InNamed<Effect, Kind extends string, Bodies, Name = Literal<Get<Effect, Kind>>> = Name extends keyof Bodies & string
   ? Compare<`the ${Kind} ${Name}`, Part<Effect, "body">, Bodies[Name]>
-  : `the module has no ${Kind} '${Name & string}'. If it is defined elsewhere, write: '${Name & string}' as string`;
+  : `the module has no ${Kind} '${Name & string}'; ${NotImported<`${Kind}s.${Name & string}`>}`;
+
+type InClaim<Effect, Known, Name = Literal<Get<Effect, "claim" | "release">>> = Name extends Known | `${Known & string}${":" | "/" | "."}${string}`
+  ? never
+  : `the claim '${Name & string}' is not declared; add it to claims, or import it`;
 
 type EffectKey =
   | "timer" | "cancel" | "send" | "claim" | "release" | "erase" | "eraseAt" | "call" | "transaction"
@@ -117,10 +137,11 @@ type EffectKey =
 type InEffect<Effect, To, Own extends string = never> = Effect extends unknown
   ?
       | `the key '${Exclude<Names<Effect>, EffectKey>}' is unknown`
-      | InSend<Effect, Get<To, "types">>
+      | InSend<Effect, Get<To, "types">, Get<To, "imported">>
       | InNamed<Effect, "transaction", Get<To, "transactions">>
       | InNamed<Effect, "call", Get<To, "calls">>
-      | UnknownType<Get<Effect, "erase">, Get<To, "types">>
+      | UnknownType<Get<Effect, "erase">, Get<To, "erasable">, ".erase">
+      | InClaim<Effect, Get<To, "claims">>
       | InCommand<Effect extends { timer: string } ? Effect : Get<Effect, "done" | "rejected">, Own, Get<Get<To, "types">, Own>>
   : never;
 
@@ -141,7 +162,7 @@ type InReply<Effect, Commands, Name = Literal<Get<Get<Effect, "done" | "rejected
     : `the reply '${Name}' needs internal: true, or internal: false if clients may send it too`
   : never;
 
-/** An inbox must say which rejections only mean "too early". The node checks the commands for a type from elsewhere. */
+/** An inbox must say which rejections only mean "too early". */
 type InMapped<Sent, Aggregates> = Sent extends { retryable: unknown }
   ? never
   : `${
@@ -196,24 +217,39 @@ type InColumns<View, Aggregates, Type = Get<View, "from">, Columns = Exclude<Get
     : never
   : never;
 
+/** What a view or a publication uses besides events. */
+type InReader<Reader, To, Links = Part<Reader, "links">, View = Exclude<Literal<Get<Each<Links>, "view">>, Get<To, "views">>> =
+  | (Get<Reader, "from"> | (true extends Get<Reader, "withState"> ? Names<Get<Reader, "on">> : never) extends infer Type
+      ? `the state of ${Exclude<Literal<Type>, Get<To, "states">>} is not imported`
+      : never)
+  | `the module has no view '${View & string}'; ${NotImported<`views.${View & string}`>}`;
+
 type InPublication<Place extends string, Events, On> = Each<{
   [Type in Names<On>]: Each<{
     [Name in Names<Get<On, Type>>]: At<`${Place}.on.${Type}.${Name}`, InEvent<Result<Get<On, Type>, Name>, { [Key in keyof Events]: { schema: Events[Key] } }>>;
   }>;
 }>;
 
-type InModule<Written, Aggregates, Transactions, To, Inboxes = Part<Written, "inboxes">, Views = Part<Written, "views">, Public = Part<Written, "publications">> =
+type InModule<Written, Aggregates, Reached, Transactions, To, Inboxes = Part<Written, "inboxes">, Views = Part<Written, "views">, Public = Part<Written, "publications">> =
   | Each<{ [Type in Names<Aggregates>]: InAggregate<Type, WrittenOf<Get<Aggregates, Type>>, TypesOf<Get<Aggregates, Type>>, To> }>
   | Each<{ [Name in Names<Transactions>]: At<`transactions.${Name}.decide`, InEffect<Items<Result<WrittenOf<Get<Transactions, Name>>, "decide">>, To>> }>
+  | Each<{
+      [Name in Names<Transactions>]: At<
+        `transactions.${Name}.participants`,
+        UnknownType<Get<Items<Result<WrittenOf<Get<Transactions, Name>>, "participants">>, "type">, Get<To, "participants">>
+      >;
+    }>
+  | Each<{ [Name in Names<Views>]: At<`views.${Name}`, InReader<Get<Views, Name>, To>> }>
+  | Each<{ [Name in Names<Public>]: At<`publications.${Name}`, InReader<Get<Public, Name>, To>> }>
   | Each<{ [Name in Names<Inboxes>]: At<`inboxes.${Name}.map`, InEffect<Items<Result<Get<Inboxes, Name>, "map">>, To>> }>
-  | Each<{ [Name in Names<Inboxes>]: At<`inboxes.${Name}.map`, InMapped<Items<Result<Get<Inboxes, Name>, "map">>, Aggregates>> }>
+  | Each<{ [Name in Names<Inboxes>]: At<`inboxes.${Name}.map`, InMapped<Items<Result<Get<Inboxes, Name>, "map">>, Reached>> }>
   | Each<{ [Name in Names<Views>]: At<`views.${Name}.columns`, InColumns<Get<Views, Name>, Aggregates>> }>
   | Each<{ [Name in Names<Public>]: InPublication<`publications.${Name}`, Get<Get<Public, Name>, "events">, Part<Get<Public, Name>, "on">> }>;
 
 /**
  * `Written` is the type of the module's whole definition. It is `unknown` in TypeScript's first pass, which skips functions.
- * The template makes an error print the messages, and not an alias.
+ * The template makes new texts, so that an error prints the messages, and not an alias.
  */
-export type Mistakes<Written, Aggregates, Transactions, Calls> = unknown extends Written
+export type Mistakes<Written, Aggregates, Transactions, Calls, Imports, Claim> = unknown extends Written
   ? never
-  : `${InModule<Written, Aggregates, Transactions, Targets<Written, Aggregates, Transactions, Calls>> & string}`;
+  : `${InModule<Written, Aggregates, Aggregates & ImportedAggregates<Imports>, Transactions, Targets<Written, Aggregates, Transactions, Calls, Imports, Claim>> & string}.`;

@@ -3,22 +3,8 @@
 import type { EventsOf, Metadata, StateOf } from "./aggregate.js";
 import type { FieldsSchema, Frozen, Inputs, Json, Merged, OneEvent, Returns } from "./schema.js";
 
-/**
- * The events of types outside the module, whether in Rust or in another module. Declare those that you read, and with `{}`
- * those that you only send to:
- *
- * ```ts
- * declare module "phalanx-sdk" {
- *   interface ForeignEvents {
- *     account: { MoneyDeposited: { amount_cents: number } };
- *   }
- * }
- * ```
- */
-export interface ForeignEvents {}
-
 /** The data of the events that a module can read, by aggregate type and name. */
-export type Sources<Aggregates> = { [Type in keyof Aggregates]: EventsOf<Aggregates[Type]> } & Omit<ForeignEvents, keyof Aggregates>;
+export type Sources<Aggregates> = { [Type in keyof Aggregates]: EventsOf<Aggregates[Type]> };
 
 /** The metadata of a stored event. `id` is its aggregate's id. Times are epoch milliseconds. */
 export interface Meta {
@@ -122,7 +108,6 @@ interface OfState<Type, State, Cs> {
 /** The options `from` and `row`, with which a view gets its rows from aggregate states instead of event handlers. */
 export type StateSource<Aggregates, Cs> =
   | { [Type in keyof Aggregates]: OfState<Type, StateOf<Aggregates[Type]>, Cs> }[keyof Aggregates]
-  | OfState<Exclude<keyof ForeignEvents, keyof Aggregates>, any, Cs>
   | { from?: undefined; row?: undefined };
 
 type ColumnType<Field> = [Field] extends [string] ? "text" : [Field] extends [number] ? "float" : [Field] extends [boolean] ? "boolean" : "json";

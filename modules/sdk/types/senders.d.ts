@@ -1,15 +1,10 @@
 // Inboxes and transactions, which turn a request into commands for aggregates.
 
-import type { AnyBody, Context, Metadata, OneCommand, Random, Rejection, SentTransaction, StateOf, TypesOf } from "./aggregate.js";
-import type { ForeignEvents } from "./readers.js";
+import type { Context, Metadata, OneCommand, Random, Rejection, SentTransaction, StateOf, TypesOf } from "./aggregate.js";
 import type { Fields, FieldsSchema, Literals, Output, Returns } from "./schema.js";
 
-type ForeignType<Aggregates> = Exclude<keyof ForeignEvents, keyof Aggregates>;
-
-/** A command, without its target's id. Commands for a type in `ForeignEvents` are not type-checked. */
-type Sent<Aggregates> =
-  | { [Type in keyof Aggregates]: { send: Type } & OneCommand<TypesOf<Aggregates[Type]>["commands"]> }[keyof Aggregates]
-  | { send: ForeignType<Aggregates>; command: string; body?: AnyBody };
+/** A command, without its target's id. */
+type Sent<Aggregates> = { [Type in keyof Aggregates]: { send: Type } & OneCommand<TypesOf<Aggregates[Type]>["commands"]> }[keyof Aggregates];
 
 /** The `body` that an inbox's `map` function receives if the inbox has no `id` function. */
 export interface CloudEvent<Data = any> {
@@ -85,7 +80,7 @@ export interface Inbox<Aggregates> {
 }
 
 export interface Participant<Aggregates> {
-  type: keyof Aggregates | keyof ForeignEvents;
+  type: keyof Aggregates;
   id: string;
 }
 

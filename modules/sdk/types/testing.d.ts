@@ -65,8 +65,8 @@ export interface Erasure<T extends AggregateTypes> {
 /** A view or a publication after some events. This object is immutable, so tests can share it. */
 export interface Reader<From> {
   /**
-   * Adds stored events of one aggregate. The test cannot compute the state of an aggregate type from outside this
-   * module, so pass it as `meta.state` if the view or publication reads it through `withState` or `from`.
+   * Adds stored events of one aggregate. The test cannot compute the state of an imported aggregate
+   * type, so pass it as `meta.state` if the view or publication reads it through `withState` or `from`.
    */
   given<Type extends keyof From>(type: Type, id: string, events: readonly Stored<From[Type]>[], meta?: Recorded): this;
   givenErased(type: keyof From, id: string, meta?: Recorded): this;
@@ -90,17 +90,17 @@ export interface PublicationTest<From, Data> extends Reader<From> {
   thenPublished(...events: OneEvent<Data>[]): this;
 }
 
-export interface TestKit<Aggregates, Views, Publications, Tables = {}> {
+export interface TestKit<Aggregates, Views, Publications, Tables = {}, Foreign = {}> {
   /** An aggregate without events. Its id is `TYPE-1` by default. */
   aggregate<Type extends keyof Aggregates>(type: Type, id?: string): Given<TypesOf<Aggregates[Type]>>;
-  view<Name extends keyof Views>(name: Name): ViewTest<Sources<Aggregates>, Views[Name], TablesOf<Tables, Name>>;
-  publication<Name extends keyof Publications>(name: Name): PublicationTest<Sources<Aggregates>, Outputs<Publications[Name]>>;
+  view<Name extends keyof Views>(name: Name): ViewTest<Sources<Aggregates & Foreign>, Views[Name], TablesOf<Tables, Name>>;
+  publication<Name extends keyof Publications>(name: Name): PublicationTest<Sources<Aggregates & Foreign>, Outputs<Publications[Name]>>;
 }
 
 /**
  * Runs a module on the same runtime as a node. Throws if its definition is invalid.
  * @param module The module's default export.
  */
-export function testkit<Aggregates, Views, Publications, Tables = {}>(
-  module: Module<Aggregates, Views, Publications, Tables>,
-): TestKit<Aggregates, Views, Publications, Tables>;
+export function testkit<Aggregates, Views, Publications, Tables = {}, Foreign = {}>(
+  module: Module<Aggregates, Views, Publications, Tables, {}, never, {}, Foreign>,
+): TestKit<Aggregates, Views, Publications, Tables, Foreign>;

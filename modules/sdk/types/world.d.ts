@@ -1,6 +1,7 @@
 // The types of `world()`, which runs whole modules in memory for tests.
 
 import type { Context, EventOf, StateOf, TypesOf } from "./aggregate.js";
+import type { BodyOf, DataOf, Item, RejectionOf } from "./contracts.js";
 import type { Module } from "./index.js";
 import type { TablesOf } from "./readers.js";
 import type { Empty, Frozen, Json, Outputs } from "./schema.js";
@@ -66,13 +67,17 @@ export interface EndpointResponse {
   text?: string;
 }
 
+type Sendable = Item<"command" | "erase" | "transaction" | "call">;
+type CallRejection<It extends Sendable> = It["kind"] extends "call" | "erase" ? string : never;
+type SentTo<It extends Sendable> = (It["kind"] extends "command" | "erase" ? { id: string } : {}) & { body: It["kind"] extends "erase" ? Empty : BodyOf<It> };
+
 /** `Code` is any key of a union of maps. `Member` is the value type for one key. */
 type Code<Maps> = Maps extends unknown ? keyof Maps : never;
 type Member<Maps, Key> = Maps extends unknown ? Maps[Key & keyof Maps] : never;
 
 /** Each module's aggregates, views and so on, as maps by name. They are untyped unless it used `defineModule`. */
 type Parts<M> =
-  M extends Module<infer Aggregates, infer Views, infer Publications, infer Tables, infer _Calls, infer InboxName, infer Transactions>
+  M extends Module<infer Aggregates, infer Views, infer Publications, infer Tables, infer _Calls, infer InboxName, infer Transactions, infer _Foreign>
     ? {
         aggregates: Aggregates;
         views: { [Name in keyof Views]: Pick<ViewTest<{}, Views[Name], TablesOf<Tables, Name>>, "rows" | "table" | "thenRows"> };
@@ -112,6 +117,17 @@ export interface World<M> {
   endpoint(name: string, handler: (request: EndpointRequest) => EndpointResponse): this;
   /** All requests that an endpoint has received, including retries. */
   requests(endpoint: string): EndpointRequest[];
+  /**
+   * Answers what the modules send to an import whose owner is not in the world. Without a result, or without a handler,
+   * it is accepted. `output` is for a call.
+   */
+  answer<It extends Sendable>(imported: It, handler?: (request: SentTo<It>) => { rejection: RejectionOf<It> | CallRejection<It> } | { output: Json } | void): this;
+  /** All that has been sent to such an import. */
+  sent<It extends Sendable>(imported: It): SentTo<It>[];
+  /** Stores an imported event of an absent owner, or sets an imported state. Set a state before the events that need it. */
+  feed<It extends Item<"event" | "state">>(imported: It, id: string, value: Frozen<DataOf<It>>): this;
+  /** Erases an aggregate of an absent owner. `imported` is any import of its type. */
+  feedErasure(imported: Item<"command" | "event" | "state" | "erase">, id: string): this;
   /** The effects that were rejected and lack `rejected`, oldest first. A node lists these for an operator. `source` is `type/id`. */
   rejectedEffects(): { source: string; command: string; rejection: string }[];
 

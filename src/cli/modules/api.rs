@@ -36,7 +36,7 @@ pub(super) struct DeployFlags {
     /// Only check the module, and show what it would change
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Accept the loss of a stored field or value, of a field that another module reads, or of a protection such as
+    /// Accept the loss of a stored field or value, of an import that was in use, or of a protection such as
     /// `present`, `unique`, `internal` or an inbox's `id`
     #[arg(long)]
     accept_loss: bool,
@@ -82,6 +82,11 @@ impl Api<'_> {
 
     pub(super) fn show(self, name: &str) -> Result<Vec<u8>, Failure> {
         read(|| client::get(self.0, &path(name), REQUEST_TIMEOUT))
+    }
+
+    pub(super) fn contract(self, name: &str) -> Result<Vec<u8>, Failure> {
+        let path = path(name) + "/contract";
+        read(|| client::get(self.0, &path, REQUEST_TIMEOUT))
     }
 
     pub(super) fn deploy(

@@ -17,7 +17,7 @@ use super::{esbuild, imports};
 const TYPESCRIPT_EXTENSIONS: [&str; 4] = ["ts", "mts", "cts", "tsx"];
 
 /// Limits for running a bundle to read its `api` version. They exceed a node's defaults.
-const PROBE_LIMITS: Limits = Limits {
+pub(super) const PROBE_LIMITS: Limits = Limits {
     cpu: Duration::from_millis(500),
     heap_bytes: 1 << 30,
     max_state_bytes: usize::MAX,

@@ -1,15 +1,17 @@
-//! `phalanx dev`: runs a development node in this process, and deploys a module to it on every save.
+//! `phalanx dev`: runs a development node in this process, and deploys modules to it on every save.
 //!
 //! Invariant: deployment waits until this node is listening, so it cannot reach another node on that
 //! port.
 
 mod client_types;
+mod contracts;
 mod data;
 mod printer;
 mod reload;
 mod seed;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::net::{AddrParseError, Ipv4Addr, SocketAddr};
@@ -59,6 +61,9 @@ const FRONT_END_PORTS: [u16; 11] = [
 pub(crate) struct Arguments {
     #[command(flatten)]
     module: ModuleFile,
+    /// Further modules; each save deploys them together, and rewrites their NAME.contract.ts
+    #[arg(value_hint = ValueHint::FilePath, conflicts_with = "name")]
+    more: Vec<PathBuf>,
     /// Loopback address or port of the HTTP API and the console; port 0 picks a free one
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080")]
     #[arg(value_parser = loopback_address)]
@@ -96,6 +101,8 @@ enum AddressError {
 enum SetupError {
     #[error(transparent)]
     Module(#[from] BundleError),
+    #[error("two files have the same module name `{0}`")]
+    SameName(String),
     #[error(transparent)]
     Types(#[from] ClientTypesError),
     #[error(transparent)]
@@ -152,16 +159,28 @@ impl Arguments {
         served.err().unwrap_or(ExitCode::SUCCESS)
     }
 
+    /// Each module's file, after its name unless that is the default.
+    fn files(&self) -> Vec<(Option<&str>, &Path)> {
+        let mut files = vec![(self.module.name.as_deref(), self.module.file.as_path())];
+        files.extend(self.more.iter().map(|it| (None, it.as_path())));
+        files
+    }
+
     fn set_up(&self) -> Result<(Reloader, LoadedSettings), SetupError> {
-        let file = self.module.file.clone();
-        let name = bundle::name_of(&file, self.module.name.as_deref())?;
-        // Check now that the file is readable, so that a mistyped path is reported before `--reset` deletes anything.
-        if let Err(source) = std::fs::read(&file) {
-            return Err(BundleError::Unreadable { file, source }.into());
+        let mut modules = BTreeMap::new();
+        for (name, file) in self.files() {
+            let (name, file) = (bundle::name_of(file, name)?, file.to_owned());
+            // Check now that the file is readable, so that a mistyped path is reported before `--reset` deletes anything.
+            if let Err(source) = std::fs::read(&file) {
+                return Err(BundleError::Unreadable { file, source }.into());
+            }
+            if modules.insert(name.clone(), file).is_some() {
+                return Err(SetupError::SameName(name));
+            }
         }
         let types = self.types.as_deref();
-        let types = types.map(|target| ClientTypes::new(target, &file));
-        let reloader = Reloader::new(file, name, types.transpose()?);
+        let types = types.map(|target| ClientTypes::new(target, &self.module.file));
+        let reloader = Reloader::new(modules, types.transpose()?);
         if let Some(file) = &self.config {
             check_sections(file)?;
         }
@@ -181,7 +200,7 @@ impl Arguments {
         std::net::TcpListener::bind(address)
             .map_err(|source| output::failed(&DevError::Listen { address, source }))?;
         let seed = match &self.seed {
-            Some(file) => Seed::open(file, &self.module, node, &settings.modules, self.reset)?,
+            Some(file) => Seed::open(file, &self.files(), node, &settings.modules, self.reset)?,
             None => None,
         };
         data::prepare(self.reset && seed.is_none()).map_err(|error| output::failed(&error))?;
@@ -279,7 +298,7 @@ fn variables(listen: SocketAddr) -> Vec<(OsString, OsString)> {
             .and_then(|it| it.strip_prefix(VARIABLE_PREFIX));
         key.is_some_and(|key| OVERRIDABLE.iter().any(|start| key.starts_with(start)))
     });
-    let merged: std::collections::BTreeMap<_, _> = own.into_iter().chain(overrides).collect();
+    let merged: BTreeMap<_, _> = own.into_iter().chain(overrides).collect();
     merged.into_iter().collect()
 }
 

@@ -3,6 +3,7 @@
 
 mod api;
 pub(super) mod bundle;
+mod contract;
 pub(super) mod dev;
 mod esbuild;
 mod imports;
@@ -118,6 +119,8 @@ enum Command {
         /// Name of the module
         name: String,
     },
+    /// Print what a module exports, as a TypeScript file for the modules that import from it
+    Contract(contract::Arguments),
     /// Activate a stored version, as for a rollback; it is checked like a deployment
     Activate {
         /// Name of the module
@@ -135,6 +138,7 @@ impl Arguments {
         let api = Api(&connection.node.url);
         match &self.command {
             Command::Logs(logs) => logs.run(connection),
+            Command::Contract(contract) => contract.run(connection),
             Command::List => connection.show(api.list(), Modules::text),
             Command::Show { name } => connection.show(api.show(name), Module::text),
             Command::Activate {

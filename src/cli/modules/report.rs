@@ -30,7 +30,7 @@ pub(super) struct Deployment {
 }
 
 impl Deployment {
-    pub(super) fn title(&self) -> String {
+    fn title(&self) -> String {
         format!("{} version {}", printable(&self.name), self.version)
     }
 
@@ -71,6 +71,16 @@ pub(super) struct Deployments {
 }
 
 impl Deployments {
+    /// Reads the answer to the deployment of one module.
+    pub(super) fn of_one(answer: &[u8]) -> serde_json::Result<Self> {
+        let modules = vec![serde_json::from_slice(answer)?];
+        Ok(Self { modules })
+    }
+
+    pub(super) fn titles(&self) -> Vec<String> {
+        self.modules.iter().map(Deployment::title).collect()
+    }
+
     pub(super) fn text(&self, is_dry_run: bool) -> String {
         let summaries = self.modules.iter().map(|it| it.summary(is_dry_run));
         summaries
@@ -127,6 +137,12 @@ pub(super) struct Module {
     inboxes: Vec<String>,
     views: Vec<String>,
     publications: Vec<String>,
+    #[serde(default)]
+    exports: Vec<String>,
+    #[serde(default)]
+    imports: Vec<String>,
+    #[serde(default)]
+    unbounded: bool,
     versions: Vec<u32>,
     #[serde(default)]
     activations: Vec<Activation>,
@@ -228,6 +244,11 @@ impl Module {
             Some(time) => ("activated", format!("{} at {time:.0}", it.version)),
             None => ("activated", it.version.to_string()),
         }));
+        let imports = match self.unbounded {
+            true => "everything, because an earlier release has stored this version".to_owned(),
+            false => self.imports.join(", "),
+        };
+        fields.extend([("exports", self.exports.join(", ")), ("imports", imports)]);
         fields.extend(self.check.iter().flat_map(Check::fields));
         fields.extend(self.unique.iter().flat_map(unique_fields));
         fields.extend(

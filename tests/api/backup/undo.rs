@@ -13,7 +13,7 @@ use super::{BackupSite, phalanx};
 
 /// `Do` adds a `note`, sets the fields of `set`, and triggers `effects`. An erasure triggers the state's `onErase`.
 const MEMBERS: &str = "
-export default {api: 3, aggregates: {member: {
+export default {api: 3, claims: ['names'], aggregates: {member: {
     initial: {email: null, notes: [], onErase: []},
     unique: {email: (state) => state.email},
     commands: {

@@ -25,8 +25,9 @@ const PAGES: [&str; 7] = [
     include_str!("../../../docs/erasure.md"),
 ];
 /// Guides whose first blocks of TypeScript are whole modules, with the number of those. Other tests run them.
-const OTHER_MODULES: [(&str, usize); 8] = [
+const OTHER_MODULES: [(&str, usize); 9] = [
     ("modules/calls.md", 1),
+    ("modules/contexts.md", 2),
     ("modules/webhooks.md", 1),
     ("presenting.md", 1),
     ("rules.md", 2),
@@ -46,6 +47,15 @@ struct Terminal {
 }
 
 impl Terminal {
+    fn beside(fixture: &Fixture) -> Self {
+        Self {
+            home: fixture.directory().to_owned(),
+            directory: fixture.directory().to_owned(),
+            address: fixture.setup.address.to_string(),
+            variables: String::new(),
+        }
+    }
+
     /// Returns whether all commands succeeded, and what they printed.
     fn run(&mut self, block: &str) -> (bool, String) {
         let lines = block.lines();
@@ -87,6 +97,46 @@ impl Terminal {
         }
         let printed = String::from_utf8(output.stdout).expect("UTF-8");
         (output.status.success(), printed)
+    }
+
+    /// Takes the steps of these pages, and returns how many outputs it has compared.
+    fn follow(&mut self, pages: &str) -> usize {
+        let blocks = pages.split("\n```").skip(1).step_by(2);
+        let mut blocks = blocks
+            .map(|block| block.split_once('\n').expect("a language"))
+            .peekable();
+        let mut compared = 0;
+        while let Some((language, block)) = blocks.next() {
+            match language {
+                "ts" => {
+                    let (path, text) = self.file(block);
+                    fs::write(path, text).unwrap();
+                }
+                "diff" => {
+                    let (path, diff) = self.file(block);
+                    patch(&path, diff);
+                }
+                "sh" => {
+                    let shown = blocks.next_if(|(language, _)| *language == "text");
+                    let shown = shown.map_or("", |(_, text)| text);
+                    if block.starts_with(r#"curl "$V1/views/"#) {
+                        wait::poll(SOON, || shows(&self.run(block).1, shown).then_some(()));
+                    }
+                    let (has_succeeded, printed) = self.run(block);
+                    assert_eq!(
+                        has_succeeded,
+                        !shown.starts_with("phalanx: "),
+                        "{block}\n{printed}"
+                    );
+                    assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
+                    compared += usize::from(!shown.is_empty());
+                }
+                // An illustration, which no command of the page prints.
+                "log" => {}
+                other => panic!("a block of {other}"),
+            }
+        }
+        compared
     }
 
     /// The file that a block names in its first line, and the rest of the block.
@@ -134,50 +184,9 @@ fn the_steps_of_the_page_give_what_it_shows() {
     let fixture = Fixture::new();
     let home = fixture.directory();
     run(script("npm").arg(home));
-    let mut terminal = Terminal {
-        home: home.to_owned(),
-        directory: home.to_owned(),
-        address: fixture.setup.address.to_string(),
-        variables: String::new(),
-    };
+    let mut terminal = Terminal::beside(&fixture);
 
-    let pages = PAGES.concat();
-    let blocks = pages.split("\n```").skip(1).step_by(2);
-    let mut blocks = blocks
-        .map(|block| block.split_once('\n').expect("a language"))
-        .peekable();
-    let mut compared = 0;
-    while let Some((language, block)) = blocks.next() {
-        match language {
-            "ts" => {
-                let (path, text) = terminal.file(block);
-                fs::write(path, text).unwrap();
-            }
-            "diff" => {
-                let (path, diff) = terminal.file(block);
-                patch(&path, diff);
-            }
-            "sh" => {
-                let shown = blocks.next_if(|(language, _)| *language == "text");
-                let shown = shown.map_or("", |(_, text)| text);
-                if block.starts_with(r#"curl "$V1/views/"#) {
-                    wait::poll(SOON, || shows(&terminal.run(block).1, shown).then_some(()));
-                }
-                let (has_succeeded, printed) = terminal.run(block);
-                assert_eq!(
-                    has_succeeded,
-                    !shown.starts_with("phalanx: "),
-                    "{block}\n{printed}"
-                );
-                assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
-                compared += usize::from(!shown.is_empty());
-            }
-            // An illustration, which no command of the page prints.
-            "log" => {}
-            other => panic!("a block of {other}"),
-        }
-    }
-    assert_eq!(compared, 9);
+    assert_eq!(terminal.follow(&PAGES.concat()), 9);
 
     check_types(&mut terminal);
     follow_readme(&mut terminal);
@@ -197,7 +206,11 @@ fn check_types(terminal: &mut Terminal) {
     }
     let example = repository().join("examples/from-sql/billing.ts");
     fs::copy(example, terminal.directory.join("src/from-sql.ts")).unwrap();
-    let (has_succeeded, printed) = terminal.run("npm run check");
+    let (has_succeeded, printed) = terminal.run(
+        "phalanx modules contract rust > src/rust.contract.ts
+        phalanx modules contract src/warehouse.ts > src/warehouse.contract.ts
+        npm run check",
+    );
     assert!(has_succeeded, "{printed}");
 }
 
@@ -265,12 +278,7 @@ fn the_guide_on_rules_gives_what_it_shows() {
         return skipped("the guide on rules", "no curl of 7.82 or newer");
     }
     let fixture = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 1));
-    let mut terminal = Terminal {
-        home: fixture.directory().to_owned(),
-        directory: fixture.directory().to_owned(),
-        address: fixture.setup.address.to_string(),
-        variables: String::new(),
-    };
+    let mut terminal = Terminal::beside(&fixture);
     if harness::sdk::link_packages("the guide on rules", fixture.directory()).is_none() {
         return;
     }
@@ -291,4 +299,19 @@ fn the_guide_on_rules_gives_what_it_shows() {
         }
     }
     assert_eq!(compared, 2);
+}
+
+#[test]
+fn the_guide_on_contexts_gives_what_it_shows() {
+    const TEST: &str = "the guide on contexts";
+    if !has_curl_with_json() {
+        return skipped(TEST, "no curl of 7.82 or newer");
+    }
+    let fixture = Fixture::with(|setup| setup.set("MODULES__SAMPLES", false));
+    if harness::sdk::link_packages(TEST, fixture.directory()).is_none() {
+        return;
+    }
+    fs::create_dir(fixture.directory().join("src")).unwrap();
+    let page = include_str!("../../../docs/modules/contexts.md");
+    assert_eq!(Terminal::beside(&fixture).follow(page), 3);
 }

@@ -22,22 +22,22 @@ const CALLERS: [(&str, &str); 5] = [
 ];
 
 pub(super) fn policy() -> String {
-    policy_of(CALLERS)
+    policy_of(&CALLERS)
 }
 
-/// A policy with a role and a token for each name, and these permissions.
-pub(crate) fn policy_of<const N: usize>(callers: [(&str, &str); N]) -> String {
-    let blocks = callers.map(|(name, allow)| {
+/// `callers` are names, each with its permissions.
+pub(crate) fn policy_of(callers: &[(&str, &str)]) -> String {
+    let blocks = callers.iter().map(|(name, allow)| {
         let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
         let hash: String = digest.as_ref().iter().map(|b| format!("{b:02x}")).collect();
         format!(
             "[roles.{name}]\nallow = [{allow}]\n[[tokens]]\nname = \"{name}\"\nsha256 = \"{hash}\"\nroles = [\"{name}\"]\n"
         )
     });
-    blocks.concat()
+    blocks.collect()
 }
 
-pub(super) fn by(principal: &str, request: Request) -> Request {
+pub(crate) fn by(principal: &str, request: Request) -> Request {
     request.header("Authorization", &format!("Bearer {principal}"))
 }
 

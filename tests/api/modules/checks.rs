@@ -26,7 +26,7 @@ const Both = {
     participants: (body) => [{type: 'note', id: body.title}],
     decide: (states, body) => [{send: 'note', id: body.title, command: 'Write', body}],
 };
-export default {api: 3, aggregates: {note}, transactions: {Both}};";
+export default {api: 3, aggregates: {note}, transactions: {Both}, exports: 'all'};";
 
 const RELAY: &str = "const relay = {
     justifications: {operator: 1000},
@@ -41,7 +41,10 @@ const RELAY: &str = "const relay = {
 };
 const Pass = {schema: {}, participants: (sent) => [{type: 'note', id: sent.id}], decide: (states, sent) => [sent]};
 const relayed = {id: (sent) => sent.body.title, map: (sent) => [{...sent, retryable: []}]};
-export default {api: 3, aggregates: {relay}, transactions: {Pass}, inboxes: {relayed}};";
+const properties = {title: {type: 'string'}, size: {type: 'integer'}};
+const part = {module: 'notes', forms: [{schema: {type: 'object', properties, additionalProperties: false}}]};
+const imports = [{...part, kind: 'command', subject: 'note', member: 'Write'}, {...part, kind: 'transaction', subject: 'Both'}];
+export default {api: 3, aggregates: {relay}, transactions: {Pass}, inboxes: {relayed}, claims: ['names'], imports};";
 
 fn misspelt(title: &str) -> Value {
     json!({"title": title, "szie": 1})
@@ -51,16 +54,16 @@ fn effect(effect: Value) -> Request {
     command("relay/a", "Run", json!({"effects": [effect]}))
 }
 
-/// Each way in which `relay` sends a [`misspelt`] body to a note: its id, the request, and its status in new source.
-fn relayed() -> [(&'static str, Request, u16); 5] {
+/// Each way in which `relay` sends a [`misspelt`] body to a note, by the note's id.
+fn relayed() -> [(&'static str, Request); 5] {
     let send = |id| json!({"send": "note", "id": id, "command": "Write", "body": misspelt(id)});
     let transact = |id| json!({"transaction": "Both", "body": misspelt(id)});
     [
-        ("a", effect(send("a")), 500),
-        ("b", effect(transact("b")), 500),
-        ("c", post("/v1/inbox/relayed", send("c")), 500),
-        ("d", post("/v1/inbox/relayed", transact("d")), 500),
-        ("e", post("/v1/transactions/Pass", send("e")), 400),
+        ("a", effect(send("a"))),
+        ("b", effect(transact("b"))),
+        ("c", post("/v1/inbox/relayed", send("c"))),
+        ("d", post("/v1/inbox/relayed", transact("d"))),
+        ("e", post("/v1/transactions/Pass", send("e"))),
     ]
 }
 
@@ -92,7 +95,7 @@ fn a_retry_gets_its_reply_and_a_stored_body_is_trimmed_after_a_field_is_dropped(
             "schema.properties.szie = {}; note.state.properties.szie = {};",
         ),
     );
-    site.deploy("relay", RELAY);
+    site.deploy("relay", &patched(RELAY, "properties.szie = {};"));
     let requests = [
         command("note/a", "Write", misspelt("a")),
         post("/v1/transactions/Both", misspelt("b")),
@@ -104,6 +107,7 @@ fn a_retry_gets_its_reply_and_a_stored_body_is_trimmed_after_a_field_is_dropped(
         json!({"send": "note", "id": "c", "command": "Write", "body": misspelt("c")}),
     ));
 
+    site.deploy("relay", RELAY);
     site.deploy("notes?accept_loss=true", NOTES);
     for (request, reply) in requests.iter().zip(replies) {
         assert_eq!(site.ok(request)["position"], reply["position"]);
@@ -135,10 +139,10 @@ fn a_body_for_another_module_fails_when_it_is_made() {
     let site = serving(&[]);
     site.deploy("notes", NOTES);
     site.deploy("relay", RELAY);
-    for (id, request, status) in relayed() {
+    for (id, request) in relayed() {
         let answer = site.answer(&request);
-        assert_eq!(answer.status, status, "{id}: {}", answer.text());
-        assert!(answer.text().contains("/szie"), "{id}: {}", answer.text());
+        assert_eq!(answer.status, 500, "{id}: {}", answer.text());
+        assert!(answer.text().contains("szie"), "{id}: {}", answer.text());
     }
 }
 
@@ -146,7 +150,7 @@ fn a_body_for_another_module_fails_when_it_is_made() {
 fn a_version_of_the_first_runtime_keeps_what_may_be_correct() {
     let site = stored_relay();
     site.deploy("notes", NOTES);
-    for (id, request, _) in relayed() {
+    for (id, request) in relayed() {
         site.ok(&request);
         let target = format!("/v1/aggregates/note/{id}");
         site.wait_for(&target, "/state", json!({"title": id}));

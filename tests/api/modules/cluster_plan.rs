@@ -7,14 +7,15 @@ use harness::node::NodeSetup;
 use harness::temp_dir;
 use serde_json::{Value, json};
 
-use super::{Modules, assert_refused, fixture, fund, item, transaction};
+use super::{Modules, assert_refused, fund, item, scripts, transaction};
 use crate::cases::Fixture;
 
 fn with_scripts(change: impl FnOnce(NodeSetup) -> NodeSetup) -> Fixture {
     let site = Fixture::with(change);
-    for name in ["script", "each"] {
-        site.deploy(name, &fixture(name));
-    }
+    site.deploy(
+        "script",
+        &site.importing(&scripts(), "rust", &["MoveMoney"]),
+    );
     site
 }
 

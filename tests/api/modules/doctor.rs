@@ -10,11 +10,11 @@ use super::runtimes::import;
 use super::{Modules as _, fixture, fund, patched, post, serving, subscribe};
 use crate::cases::Fixture;
 
-const OF_SETTINGS: &str = "no-auth,no-backup";
+const IGNORED: &str = "no-auth,no-backup,module-unbounded";
 
 #[track_caller]
 fn finds(site: &Fixture, codes: &[&str]) -> Vec<Value> {
-    let arguments = ["doctor", "--json", "--ignore", OF_SETTINGS];
+    let arguments = ["doctor", "--json", "--ignore", IGNORED];
     wait_findings(|| Ran::asking(site.node.address, &arguments), codes)
 }
 

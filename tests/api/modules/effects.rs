@@ -31,7 +31,10 @@ fn timer(name: &str, after_ms: u64, text: &str) -> Value {
 
 #[test]
 fn sends_and_claims_get_their_replies() {
-    let site = serving(&["script", "tally"]);
+    let site = serving(&["tally"]);
+    let script = site.importing(&fixture("script"), "tally", &["Add"]);
+    let script = site.importing(&script, "rust", &["Withdraw", "customer-email"]);
+    site.deploy("script", &script);
     fund(&site, "a", 10);
     let register = |id: &str, email: &str| {
         let customer = format!("customer/{id}");

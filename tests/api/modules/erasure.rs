@@ -21,7 +21,11 @@ fn wait_erased(site: &Fixture, aggregate: &str) {
 
 #[test]
 fn erase_refuses_or_cascades_and_effects_erase_now_or_later() {
-    let site = serving(&["script", "tally"]);
+    let site = serving(&["tally"]);
+    site.deploy(
+        "script",
+        &site.importing(&fixture("script"), "rust", &["customer"]),
+    );
     let plan = |id: &str, outcome: Value| {
         site.run(
             &format!("script/{id}"),

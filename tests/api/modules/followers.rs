@@ -1,5 +1,6 @@
 //! Watches, subscriptions and parked effects switch to newly deployed code.
 
+use harness::contracts::reading;
 use harness::http::Request;
 use harness::sse::Stream;
 use serde_json::json;
@@ -75,7 +76,7 @@ fn a_publication_gets_states_from_the_new_code_of_another_module() {
     let site = serving(&["tally"]);
     let totals = "export default {api: 3, publications: {totals: {withState: true, events: {total: {type: 'object'}},
         on: {tally: {Added: (_data, _meta, state) => ({type: 'total', data: state})}}}}};";
-    site.deploy("totals", totals);
+    site.deploy("totals", &reading(totals, "tally"));
     site.ok(&subscribe("worker", "totals"));
     let published = || {
         site.add("tally/a", 1);
@@ -94,12 +95,13 @@ fn a_publication_gets_states_from_the_new_code_of_another_module() {
 #[test]
 fn parked_sends_replies_timers_and_schedules_are_tried_under_each_deployment() {
     let site = serving(&["tally"]);
+    let script = site.importing(&fixture("script"), "tally", &["Add"]);
     let deploy_broken = |error: &str| {
         let statements = format!(
             "const {{Note, Reply}} = m.aggregates.script.commands;
             Note.decide = Reply.decide = () => {{ throw new Error('{error}'); }};"
         );
-        site.deploy("script", &patched(&fixture("script"), &statements));
+        site.deploy("script", &patched(&script, &statements));
     };
     let wait_parked_by = |error: &str| {
         harness::wait::until(error, super::SOON, || {
@@ -132,7 +134,7 @@ fn parked_sends_replies_timers_and_schedules_are_tried_under_each_deployment() {
     deploy_broken("second bug");
     wait_parked_by("second bug");
 
-    site.deploy("script", &fixture("script"));
+    site.deploy("script", &script);
     for (id, notes) in [
         ("sent", json!(["1", "2"])),
         ("replied", json!(["done"])),

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use harness::backup::Ran;
+use harness::contracts::with_account;
 use harness::http::Request;
 use harness::inbox::{amounts, event, outcomes};
 use harness::{temp_dir, tools, wait};
@@ -384,7 +385,7 @@ fn an_inbox_without_id_takes_cloudevents_with_the_retryable_codes_of_its_section
     let site = Fixture::with(|setup| two_shards(setup).with_config(section));
     let source = "export default {api: 3, inboxes: {hook: {map: ({type, subject, data}) =>
         type === 'paid' ? [{send: 'account', id: subject, command: 'Deposit', body: data, retryable: []}] : []}}}";
-    site.deploy("bank", source);
+    site.deploy("bank", &with_account(source));
     let data = json!({"amount_cents": 5});
     let mut paid = event("1", "paid", data.clone());
     paid["subject"] = "a".into();

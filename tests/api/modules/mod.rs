@@ -9,6 +9,7 @@ mod calls;
 mod checks;
 mod cluster_plan;
 mod commands;
+mod contexts;
 mod cron;
 mod crowds;
 mod deployments;
@@ -72,7 +73,7 @@ use std::time::Duration;
 use harness::client::expect_success;
 use harness::http::{Request, Response};
 use harness::node::NodeSetup;
-use harness::{repository, wait};
+use harness::{contracts, repository, wait};
 use serde_json::{Value, json};
 
 use crate::cases::Fixture;
@@ -90,6 +91,11 @@ fn example(name: &str) -> String {
 fn fixture(name: &str) -> String {
     let folder = repository().join("tests/api/modules/js");
     fs::read_to_string(folder.join(format!("{name}.js"))).unwrap()
+}
+
+/// `script.js` and `each.js` as one module.
+fn scripts() -> String {
+    contracts::merged(&fixture("script"), &fixture("each"))
 }
 
 /// Appends `statements`, which can change the module's default export, `m`. Preserves line numbers.
@@ -228,6 +234,13 @@ trait Modules {
     #[track_caller]
     fn deploy(&self, name: &str, source: &str) -> Value {
         self.ok(&put(name, source))
+    }
+
+    /// Adds these [`contracts::parts`] of `owner`'s contract to the imports of `source`.
+    #[track_caller]
+    fn importing(&self, source: &str, owner: &str, names: &[&str]) -> String {
+        let contract = self.get(&format!("/v1/modules/{owner}/contract"));
+        contracts::importing(source, &contracts::parts(&contract, names))
     }
 
     #[track_caller]

@@ -1,5 +1,6 @@
 //! Incompatible deployments that are refused, and similar ones that are accepted.
 
+use harness::contracts::reading;
 use harness::http::Request;
 use serde_json::json;
 
@@ -15,13 +16,13 @@ const DOUBLE: &str =
     "t.events.Added.evolve = (state, data) => ({total: state.total + 2 * data.amount});";
 
 /// A module whose view or publication handles `Added` of a tally.
-fn reader(kind: &str, name: &str, of: &str, accepts: &str) -> String {
+fn reader(kind: &str, name: &str, of: &str) -> String {
     let rest = match kind {
         "views" => "key: 'id', columns: {id: 'text'},",
         _ => "",
     };
     format!(
-        "export default {{api: 3, {accepts} {kind}: {{{name}: {{{rest} on: {{{of}: {{Added: () => null}}}}}}}}}};"
+        "export default {{api: 3, {kind}: {{{name}: {{{rest} on: {{{of}: {{Added: () => null}}}}}}}}}};"
     )
 }
 
@@ -171,8 +172,10 @@ fn what_a_subscription_or_another_module_needs_stays() {
 
     let raised = tally("tally", RAISE_ADDED);
     let readers = [("views", "seen"), ("publications", "told")];
+    let of_active_version =
+        |kind: &str, name: &str| site.importing(&reader(kind, name, "tally"), "tally", &["Added"]);
     for (kind, name) in readers {
-        site.deploy(name, &reader(kind, name, "tally", ""));
+        site.deploy(name, &of_active_version(kind, name));
     }
     for (kind, name) in readers {
         let refused = site.answer(&put("tally", &*raised));
@@ -182,14 +185,10 @@ fn what_a_subscription_or_another_module_needs_stays() {
             refused.text()
         );
         assert!(refused.text().contains(name), "{}", refused.text());
-        site.deploy(
-            name,
-            &reader(kind, name, "tally", "accepts: {tally: {Added: 2}},"),
-        );
+        site.deploy(name, &reading(&reader(kind, name, "tally"), "tally"));
     }
     site.deploy("tally", &raised);
-    // A newly deployed view is assumed to expect the current event version.
-    site.deploy("fresh", &reader("views", "fresh", "tally", ""));
+    site.deploy("fresh", &of_active_version("views", "fresh"));
     let third = "t.events.Added.version = 3; t.events.Added.upcast = {1: it => it, 2: it => it};";
     assert!(
         refusal(&tally("tally", third))

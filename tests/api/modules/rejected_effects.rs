@@ -1,6 +1,7 @@
 //! Effects that are rejected, and have no `rejected` reply.
 
 use harness::backup::{Ran, file_url, point, restore, resume_effects};
+use harness::contracts::with_account;
 use harness::erasure::{erase_and_start_purge, erase_request, places, wait_for_only};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup, binary};
@@ -40,7 +41,8 @@ fn is_reported(node: &Node) -> bool {
 
 #[test]
 fn a_rejection_without_a_reply_is_listed_until_a_resend_succeeds() {
-    let mut site = serving(&["script"]);
+    let mut site = serving(&[]);
+    site.deploy("script", &with_account(&fixture("script")));
     fund(&site, "a", 10);
     let mut too_much = withdrawal(50);
     too_much["done"] = json!({"command": "Reply", "body": {"text": "paid"}});

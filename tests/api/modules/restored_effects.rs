@@ -3,6 +3,7 @@
 use std::fs;
 
 use harness::backup::{Ran, balance, file_url, point, restore, resume_effects};
+use harness::contracts::with_account;
 use harness::erasure::{erase_and_start_purge, erase_request, wait_for_only};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
@@ -21,7 +22,7 @@ impl BackupHome {
     fn start() -> (Self, Node) {
         let site = Self(temp_dir());
         let node = site.backed_up("original").start();
-        node.deploy("script", &fixture("script"));
+        node.deploy("script", &with_account(&fixture("script")));
         node.ok(&Request::new("POST", "/v1/effects/pause"));
         (site, node)
     }

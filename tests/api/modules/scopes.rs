@@ -156,7 +156,8 @@ fn what_a_scope_forbids_is_refused_at_the_deployment() {
         ("state.on = lines.on;", "cannot have `on`"),
         ("state.from = 'bills';", "bills"),
         (
-            "m.views.rust = {from: 'account', key: 'id', columns: {id: 'text', balnce: 'integer'}};",
+            "m.views.rust = {from: 'account', key: 'id', columns: {id: 'text', balnce: 'integer'}};
+            m.imports.push({module: 'rust', kind: 'state', subject: 'account', forms: [{schema: {}}]});",
             "balnce",
         ),
     ] {

@@ -1,5 +1,6 @@
 //! What the globals of `api: 2` and `api: 3` change for replays and views. `cli/modules/libraries.rs` tests its globals.
 
+use harness::contracts::reading;
 use harness::http::Request;
 use harness::postgres::Postgres;
 use harness::receiver::Receiver;
@@ -27,17 +28,15 @@ fn readers_have_the_time_of_their_event() {
     let site = billing("sqlite", "");
     charge(&site, "a", "ada", 1);
     charge(&site, "b", "ada", 1);
-    site.deploy(
-        "clocks",
-        "const row = (_, {id, time}) => ({id, ahead: Date.now() - time});
+    let clocks = "const row = (_, {id, time}) => ({id, ahead: Date.now() - time});
         const table = {key: 'id', columns: {id: 'text', ahead: 'integer'}};
         export default {api: 3, views: {
           of_state: {...table, from: 'bill', row},
           of_events: {...table, scope: 'aggregate', on: {bill: {Charged: (_, meta, rows) => rows.put(row(_, meta))}}},
         }, publications: {
           clocks: {events: {read: {}}, on: {bill: {Charged: (_, meta) => ({type: 'read', data: row(_, meta)})}}},
-        }};",
-    );
+        }};";
+    site.deploy("clocks", &reading(clocks, "bills"));
     for view in ["of_state", "of_events"] {
         let expected = json!([{"id": "a", "ahead": 0}, {"id": "b", "ahead": 0}]);
         site.wait_for(&format!("/v1/views/{view}"), "/rows", expected);
@@ -107,10 +106,11 @@ fn json_columns_keep_the_order_of_their_keys_after_moving_up() {
 fn a_view_must_say_what_an_erasure_does_to_its_rows() {
     let site = billing("sqlite", "delete m.aggregates.person.erase;");
     let reader = |keys: &str| {
-        format!(
+        let source = format!(
             "export default {{api: 3, views: {{names: {{key: 'id', columns: {{id: 'text'}}, \
              on: {{person: {{Named() {{}}}}}}, {keys}}}}}}};"
-        )
+        );
+        reading(&source, "bills")
     };
     site.deploy("names", &reader(""));
     assert_eq!(reasons(&site.answer(&put("bills", bills("")))), ["in-use"]);
@@ -176,7 +176,8 @@ fn a_schema_that_reads_the_clock_takes_a_valid_body_from_every_sender() {
     let endpoint = format!("[endpoints.archive]\nurl = 'http://{}'\n", provider.address);
     let site = Fixture::with(|setup| two_shards(setup).with_config(&endpoint));
     let diary = include_str!("../../../modules/sdk/test/diary.js");
-    site.deploy("diary", diary);
+    let diary = diary.replace("api: 3,", "api: 3, exports: 'all',");
+    site.deploy("diary", &diary);
     let begin = |at: i64| post("/v1/transactions/begin", json!({"at": at}));
     assert_refused(
         &site.answer(&begin(1 << 50)),
@@ -188,7 +189,10 @@ fn a_schema_that_reads_the_clock_takes_a_valid_body_from_every_sender() {
     // One note comes from the effect, and one from the call's reply.
     site.wait_for("/v1/aggregates/diary/a", "/state/notes", json!(2));
 
-    site.deploy("script", &fixture("script"));
+    site.deploy(
+        "script",
+        &site.importing(&fixture("script"), "diary", &["Note"]),
+    );
     let early = json!({"send": "diary", "id": "a", "command": "Note", "body": {"at": 1_i64 << 50}});
     site.run("script/a", "Run", json!({"effects": [early]}));
     site.wait_for("/v1/effects", "/totals/parked", json!(1));
@@ -205,6 +209,6 @@ fn a_schema_that_reads_the_clock_takes_a_valid_body_from_every_sender() {
     let retired = "const {events} = m.aggregates.diary;
         events.Written = events.Noted;
         events.Noted = {schema, replace: (data) => [{type: 'Written', data}]};";
-    site.deploy("diary", &patched(diary, retired));
+    site.deploy("diary", &patched(&diary, retired));
     assert_eq!(site.history("diary/a")[1]["data"]["at"], 5);
 }

@@ -11,8 +11,15 @@ use serde_json::{Value, json};
 
 use super::effects::{set_off, with_replies};
 use super::{
-    Modules, assert_refused, command, each, fixture, fund, patched, post, put, reasons, serving,
+    Modules, assert_refused, command, each, fund, patched, post, put, reasons, scripts, serving,
 };
+use crate::cases::Fixture;
+
+fn with_scripts() -> Fixture {
+    let site = serving(&[]);
+    site.deploy("script", &scripts());
+    site
+}
 
 fn to_each(ids: &[&str], name: &str, body: Value) -> Value {
     json!({"transaction": "Each", "body": {"ids": ids, "command": name, "body": body}})
@@ -55,22 +62,26 @@ fn pause(node: &impl Modules) {
     node.ok(&Request::new("POST", "/v1/effects/pause"));
 }
 
-/// `each.js`, patched so that its transaction only sends the note `moved` to `script/{id}`.
+/// [`scripts`], patched so that its transaction only sends the note `moved` to `script/{id}`.
 fn moved_to(id: &str) -> String {
     let statements = format!(
         "m.transactions.Each.participants = () => [{{type: 'script', id: '{id}'}}];
         m.transactions.Each.decide = () => [{{send: 'script', id: '{id}', command: 'Note', body: {{text: 'moved'}}}}];"
     );
-    patched(&fixture("each"), &statements)
+    patched(&scripts(), &statements)
 }
 
 fn removed() -> String {
-    patched(&fixture("each"), "delete m.transactions;")
+    patched(&scripts(), "delete m.transactions;")
 }
 
 #[test]
 fn every_outcome_gets_its_reply_and_a_saga_goes_on_through_the_participants() {
-    let site = serving(&["script", "each"]);
+    let site = serving(&[]);
+    site.deploy(
+        "script",
+        &site.importing(&scripts(), "rust", &["MoveMoney"]),
+    );
     fund(&site, "p!a", 10);
     fund(&site, "p!b", 10);
     let pay = |cents: i64| json!({"transaction": "MoveMoney", "body": {"from": "p!a", "to": "p!b", "amount_cents": cents}});
@@ -103,7 +114,7 @@ fn every_outcome_gets_its_reply_and_a_saga_goes_on_through_the_participants() {
 
 #[test]
 fn an_invalid_transaction_fails_its_sender_and_no_command_reaches_one() {
-    let site = serving(&["script", "each"]);
+    let site = with_scripts();
     let body = note(&["p!1"], "x")["body"].take();
     let disguised =
         json!({"send": "script", "id": "p!1", "command": "transaction:Each", "body": body});
@@ -131,7 +142,7 @@ fn an_invalid_transaction_fails_its_sender_and_no_command_reaches_one() {
 
 #[test]
 fn timers_fire_and_repeat_unless_they_are_cancelled_or_replaced() {
-    let site = serving(&["script", "each"]);
+    let site = with_scripts();
     let noting = |name: &str, text: &str| timer(name, note(&["p!1", "p!2"], text));
     // The first timer changes the others when they are already due.
     let changes = json!({"effects": [{"cancel": "b"}, noting("c", "new")]});
@@ -157,7 +168,7 @@ fn timers_fire_and_repeat_unless_they_are_cancelled_or_replaced() {
 
 #[test]
 fn a_rejected_timer_is_logged_without_its_body() {
-    let site = serving(&["script", "each"]);
+    let site = with_scripts();
     let body = json!({"text": "Lovelace"});
     for (name, effect) in [
         ("of-command", json!({"command": "Refuse", "body": body})),
@@ -176,7 +187,7 @@ fn a_rejected_timer_is_logged_without_its_body() {
 
 #[test]
 fn a_pending_transaction_is_listed_checked_and_decided_by_the_newest_code() {
-    let site = serving(&["script", "each"]);
+    let site = with_scripts();
     pause(&site);
     for (source, id) in [("stays", "p!1"), ("leaves", "q!1")] {
         site.ok(&run(source, json!([with_replies(note(&[id], "x"))])));
@@ -187,16 +198,16 @@ fn a_pending_transaction_is_listed_checked_and_decided_by_the_newest_code() {
         json!("transaction:Each"),
     );
     let stricter = patched(
-        &fixture("each"),
+        &scripts(),
         "m.transactions.Each.schema.required.push('more');",
     );
     for source in [removed(), stricter] {
         assert_eq!(
-            reasons(&site.answer(&put("each", source)))[0],
+            reasons(&site.answer(&put("script", source)))[0],
             "pending-command"
         );
     }
-    site.deploy("each", &moved_to("p!2"));
+    site.deploy("script", &moved_to("p!2"));
     resume_effects(&mut site.node.client());
     wait_for_notes(&site, "stays", json!(["done"]));
     wait_for_notes(&site, "leaves", json!(["rejected:cross-partition"]));
@@ -205,7 +216,7 @@ fn a_pending_transaction_is_listed_checked_and_decided_by_the_newest_code() {
 
 #[test]
 fn a_failing_transaction_is_parked_until_a_deployment_or_its_rejection() {
-    let site = serving(&["script", "each"]);
+    let site = with_scripts();
     for source in ["p!a", "p!b"] {
         let effect = to_each(&["p!1"], "Missing", json!({}));
         site.ok(&run(source, json!([with_replies(effect)])));
@@ -216,7 +227,7 @@ fn a_failing_transaction_is_parked_until_a_deployment_or_its_rejection() {
         json!("script/p!1"),
     );
     site.ok(&Request::new("POST", "/v1/effects/script:p!a:1:0/reject"));
-    site.deploy("each", &moved_to("p!1"));
+    site.deploy("script", &moved_to("p!1"));
     wait_for_notes(&site, "p!b", json!(["done"]));
     assert_eq!(notes(&site, "p!a"), json!(["rejected:given-up"]));
     assert_eq!(notes(&site, "p!1"), json!(["moved"]));
@@ -224,7 +235,7 @@ fn a_failing_transaction_is_parked_until_a_deployment_or_its_rejection() {
 
 #[test]
 fn an_inbox_keeps_each_outcome_when_the_transaction_changes_or_goes() {
-    let site = serving(&["script", "each"]);
+    let site = with_scripts();
     let refuse = to_each(&["p!1"], "Refuse", json!({}));
     let last = json!({"send": "script", "id": "p!2", "command": "Note", "body": {"text": "last"}});
     let ignore = to_each(&["p!1"], "Ignore", json!({}));
@@ -237,8 +248,11 @@ fn an_inbox_keeps_each_outcome_when_the_transaction_changes_or_goes() {
     let early = relay("2", json!([with(refuse, "retryable", json!(["refused"]))]));
     assert_eq!(site.send_once(&early).code(), "retryable-rejection");
 
-    for source in [moved_to("q!1"), removed(), moved_to("p!2")] {
-        site.deploy("each", &source);
+    site.deploy("script", &removed());
+    let unknown = "there is no transaction `Each`";
+    assert_refused(&site.answer(&event), 500, "module-failed", unknown);
+    for source in [moved_to("q!1"), moved_to("p!2")] {
+        site.deploy("script", &source);
         assert_eq!(
             outcomes(&site.answer(&event)),
             first.map(|it| format!("{it} again"))
@@ -250,7 +264,7 @@ fn an_inbox_keeps_each_outcome_when_the_transaction_changes_or_goes() {
 
 #[test]
 fn an_erased_participant_rejects_new_transactions_and_leaves_earlier_ones_accepted() {
-    let site = serving(&["script", "each"]);
+    let site = with_scripts();
     let (effect, mut http) = (note(&["p!1", "p!2"], "x"), site.node.client());
     let event = relay("1", json!([effect]));
     site.ok(&event);
@@ -269,9 +283,7 @@ fn a_restore_to_more_shards_keeps_the_keys_of_the_transactions_that_it_splits() 
     let url = file_url(&store.path().join("store"));
     let setup = NodeSetup::new(old.path()).set("CLUSTER__SHARDS", 1);
     let node = setup.set("BACKUP__URL", &url).start();
-    for name in ["script", "each"] {
-        node.deploy(name, &fixture(name));
-    }
+    node.deploy("script", &scripts());
     let event = relay("1", json!([note(&["1", "2", "3"], "x")]));
     node.ok(&event);
     pause(&node);

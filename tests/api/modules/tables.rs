@@ -52,10 +52,11 @@ fn a_private_table_keeps_its_rows_apart_through_a_rebuild_and_a_restart() {
 fn a_link_follows_deployments_and_holds_its_target() {
     let site = billing("sqlite", "");
     let linking = |links: &str| {
-        format!(
+        let source = format!(
             "export default {{api: 3, views: {{debts: {{from: 'bill', key: 'id', \
              columns: {{id: 'text', person: 'text', total: 'integer'}}, links: {{{links}}}}}}}}};"
-        )
+        );
+        site.importing(&source, "bills", &["bill", "person_totals"])
     };
     site.deploy("debts", &linking(""));
     charge(&site, "a", "ada", 5);
@@ -71,7 +72,7 @@ fn a_link_follows_deployments_and_holds_its_target() {
     );
 
     for (link, words) in [
-        ("all: {column: 'person', view: 'nobody'}", "not registered"),
+        ("all: {column: 'person', view: 'nobody'}", "`nobody`"),
         ("all: {column: 'total', view: 'debts'}", "a different type"),
         ("all: {column: 'typo', view: 'debts'}", "visible column"),
     ] {
@@ -80,7 +81,7 @@ fn a_link_follows_deployments_and_holds_its_target() {
         assert!(refused.text().contains(words), "{}", refused.text());
     }
     let removal = put("bills", bills("delete m.views.person_totals;"));
-    assert_eq!(reasons(&site.answer(&removal)), ["in-use"]);
+    assert_eq!(reasons(&site.answer(&removal))[0], "in-use");
 }
 
 #[test]

@@ -1,12 +1,15 @@
 //! The named transactions of modules.
 
+use harness::contracts::{with_account, with_rust_contract};
 use harness::http::Request;
 use harness::inbox::amounts;
 use harness::temp_dir;
 use serde_json::{Value, json};
 
 use super::access::{by, policy};
-use super::{Modules as _, assert_refused, each, fund, post, put, reasons, serving};
+use super::{
+    Modules as _, assert_refused, documented, each, fund, patched, post, put, reasons, serving,
+};
 use crate::cases::{Fixture, assert_problem};
 use crate::transactions::{batch, batched_move, column};
 
@@ -20,6 +23,12 @@ const SCRIPT: &str = "export default {api: 3, transactions: {Script: {
     decide: (states, body, context) => body.result ?? {rejection: 'shown', states, context, clock: Date.now()},
 }}}";
 
+/// The manual's module, [`patched`] and bundled. `None` skips the test.
+fn bank(site: &Fixture, statements: &str) -> Option<String> {
+    let source = with_rust_contract(&documented("transactions.md", "ts"), site.node.address);
+    harness::sdk::bundled("transactions.md", &patched(&source, statements))
+}
+
 fn sweep(from: &str, to: &str) -> Request {
     post(SWEEP, json!({"from": from, "to": to}))
 }
@@ -32,7 +41,7 @@ fn send(aggregate: &str, name: &str, body: Value) -> Value {
 #[test]
 fn a_batch_orders_the_transactions_of_modules_and_of_rust_together() {
     let site = serving(&[]);
-    site.deploy("script", SCRIPT);
+    site.deploy("script", &with_account(SCRIPT));
     fund(&site, "p!a", 1);
     fund(&site, "p!b", 1);
     let deposit = send("account/p!a", "Deposit", json!({"amount_cents": 5}));
@@ -49,10 +58,10 @@ fn a_batch_orders_the_transactions_of_modules_and_of_rust_together() {
 
 #[test]
 fn the_manuals_transaction_is_atomic_and_described() {
-    let Some(source) = super::documented_module("transactions.md", "") else {
+    let site = serving(&[]);
+    let Some(source) = bank(&site, "") else {
         return;
     };
-    let site = serving(&[]);
     site.deploy("bank", &source);
     fund(&site, "p!a", 50);
     let refused = site.answer(&sweep("p!a", "p!b"));
@@ -108,7 +117,7 @@ fn the_manuals_transaction_is_atomic_and_described() {
         );
     }
     let late = "Sweep.rejections = {late: {index: z.int()}};";
-    let reserved = super::documented_module("transactions.md", late).unwrap();
+    let reserved = bank(&site, late).unwrap();
     assert!(
         site.answer(&put("bank", reserved))
             .text()
@@ -118,13 +127,11 @@ fn the_manuals_transaction_is_atomic_and_described() {
 
 #[test]
 fn a_retry_gets_its_first_reply_from_later_versions() {
-    let version = |change: &str| {
-        super::documented_module("transactions.md", &format!("const t = Sweep; {change}"))
-    };
+    let site = serving(&[]);
+    let version = |change: &str| bank(&site, &format!("const t = Sweep; {change}"));
     let Some(source) = version("") else {
         return;
     };
-    let site = serving(&[]);
     site.deploy("bank", &source);
     fund(&site, "p!a", 50);
     fund(&site, "p!b", 1);
@@ -165,7 +172,10 @@ fn a_retry_gets_its_first_reply_from_later_versions() {
 #[test]
 fn it_commands_other_modules_and_rust_and_its_mistakes_store_nothing() {
     let site = serving(&["tally"]);
-    site.deploy("script", SCRIPT);
+    site.deploy(
+        "script",
+        &site.importing(&with_account(SCRIPT), "tally", &["tally"]),
+    );
     fund(&site, "p!a", 5);
     let all = ["tally/p!t", "account/p!a", "tally/p!t", "tally/p!new"];
     let run = |body: Value| site.answer(&post("/v1/transactions/Script", body).key("k"));
@@ -177,14 +187,14 @@ fn it_commands_other_modules_and_rust_and_its_mistakes_store_nothing() {
             "Nope",
             500,
             "module-failed",
-            "no command `Nope`",
+            "`Nope` of `tally` is not imported",
         ),
         (
             "tally/p!t",
             "Add",
-            400,
-            "malformed-body",
-            "the command `Add`",
+            500,
+            "module-failed",
+            "`Add` of `tally` does not fit its import",
         ),
         (
             "account/p!a",
@@ -249,7 +259,8 @@ fn a_permission_restricts_the_body_and_decide_gets_the_principal() {
             .set("CLUSTER__SHARDS", 1)
             .set("AUTH__POLICY_FILE", file.display())
     });
-    site.ok(&by("root", put("script", SCRIPT.replace("Script", "Give"))));
+    let source = with_account(&SCRIPT.replace("Script", "Give"));
+    site.ok(&by("root", put("script", source)));
     let give = |caller: &str, fields: &str, to: &str| {
         let body = format!(r#"{{{fields}, "all": ["account/p!payer", "account/{to}"]}}"#);
         site.answer(&by(caller, Request::post("/v1/transactions/Give", body)))

@@ -64,26 +64,3 @@ fn a_change_that_no_check_can_judge_gets_a_warning() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
-
-#[test]
-fn a_changed_or_removed_command_names_the_modules_that_send_it() {
-    let site = super::serving(&["tally", "bills"]);
-    let sender = |name: &str| {
-        let effect = "{send: 'tally', id: 'a', command: 'Add', body: {amount: 1}}";
-        let events = format!("{{Sent: {{evolve: it => it, effects: () => [{effect}]}}}}");
-        format!("export default {{api: 3, aggregates: {{{name}: {{events: {events}}}}}}};")
-    };
-    for name in ["shop", "kiosk"] {
-        site.deploy(name, &sender(name));
-    }
-    for (edit, is_sent) in [
-        ("t.commands.Add.schema = object({cents: integer});", true),
-        ("delete t.commands.Add;", true),
-        ("delete t.commands.Remind;", false),
-    ] {
-        let warnings =
-            site.deploy("tally?dry_run=true", &tally("tally", edit))["warnings"].to_string();
-        let named = ["shop", "kiosk", "bills"].map(|it| warnings.contains(it));
-        assert_eq!(named, [is_sent, is_sent, false], "{edit}: {warnings}");
-    }
-}

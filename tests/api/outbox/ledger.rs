@@ -27,6 +27,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
+use harness::contracts::with_account;
 use harness::http::Request;
 use harness::{client, inbox, measured, number_from_env, report, wait};
 use serde_json::{Value, json};
@@ -92,7 +93,7 @@ fn deploy_inboxes(site: &mut Publisher, seeds: &mut Seeds, round: usize) {
     let put = |name: &str, code: &str| {
         Request::new("PUT", &format!("/v1/modules/{name}"))
             .header("Content-Type", "text/javascript")
-            .body(code.replace("ROUND = 0", &format!("ROUND = {round}")))
+            .body(with_account(code).replace("ROUND = 0", &format!("ROUND = {round}")))
     };
     let inboxes = put("inboxes", include_str!("ledger/inboxes.js"));
     client::expect_success(&mut site.http, &inboxes);

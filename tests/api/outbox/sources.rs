@@ -16,6 +16,7 @@ mod vocabulary;
 
 use std::ops::RangeInclusive;
 
+use harness::contracts::with_account;
 use harness::http::{Client, Request};
 use harness::inbox::{amounts, event};
 use harness::standby::Site;
@@ -121,6 +122,11 @@ trait Sources {
 
     #[track_caller]
     fn deploy(&self, code: &str) {
+        self.deploy_as_is(&with_account(code));
+    }
+
+    #[track_caller]
+    fn deploy_as_is(&self, code: &str) {
         let request =
             Request::new("PUT", "/v1/modules/bank").header("Content-Type", "text/javascript");
         client::expect_success(&mut self.any_node(), &request.body(code));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use harness::backup::{ended, resume_effects, state, transfer};
 use harness::client::command;
 use harness::cluster::SOON;
+use harness::contracts::merged;
 use harness::http::Request;
 use harness::inbox::outcomes;
 use harness::node::NodeSetup;
@@ -61,8 +62,7 @@ fn schedule(site: &Site, id: &str, delay: &str) -> String {
 
 /// `pair` holds two ids that can share a transaction in both clusters.
 fn check_effects(source: &Site, standby: Site, pair: [&str; 2]) {
-    deploy(source, "script", SCRIPT);
-    deploy(source, "each", EACH);
+    deploy(source, "script", &merged(SCRIPT, EACH));
     let note_both = |text: &str| json!({"transaction": "Each", "body": {"ids": pair, "command": "Note", "body": {"text": text}}});
     let webhook = json!({"id": "1", "sends": [note_both("relayed")]});
     let webhook = Request::post("/v1/inbox/relay", webhook.to_string());

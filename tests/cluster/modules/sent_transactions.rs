@@ -2,20 +2,15 @@
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
-use harness::{client, number_from_env, temp_dir, wait};
+use harness::{client, contracts, number_from_env, temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::{IDS, deploy, member, source};
 
 fn deploy_both(cluster: &Cluster) {
-    for name in ["script", "each"] {
-        deploy(
-            cluster,
-            1,
-            name,
-            &source(&format!("tests/api/modules/js/{name}.js")),
-        );
-    }
+    let [script, each] =
+        ["script", "each"].map(|it| source(&format!("tests/api/modules/js/{it}.js")));
+    deploy(cluster, 1, "script", &contracts::merged(&script, &each));
 }
 
 /// A transaction that sends `Note` to two `script` aggregates in a partition.

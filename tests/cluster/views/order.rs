@@ -2,7 +2,7 @@
 
 use harness::cluster::Cluster;
 use harness::http::Request;
-use harness::{load, temp_dir};
+use harness::{contracts, load, temp_dir};
 use serde_json::json;
 
 use super::bills::{charge, deploy, rows};
@@ -23,12 +23,8 @@ fn a_view_that_is_being_read_gets_consecutive_commands_in_their_order() {
         "{{key: 'id', keepsErased: true, columns: {columns}, on: {{bill: {{{IN_TURN}}}}}}}"
     );
     let put = Request::new("PUT", "/v1/modules/turns").header("Content-Type", "text/javascript");
-    cluster.store_at(
-        1,
-        &put.body(format!(
-            "export default {{api: 3, views: {{turns: {view}}}}};"
-        )),
-    );
+    let source = format!("export default {{api: 3, views: {{turns: {view}}}}};");
+    cluster.store_at(1, &put.body(contracts::reading(&source, "bills")));
 
     for amount in 100..400_u32 {
         let node = amount % 3 + 1;

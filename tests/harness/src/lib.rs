@@ -20,6 +20,7 @@ pub mod client;
 pub mod clock;
 pub mod cluster;
 pub mod conda;
+pub mod contracts;
 pub mod doctor;
 pub mod engines;
 pub mod erasure;

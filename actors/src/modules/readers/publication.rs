@@ -12,6 +12,7 @@ use crate::api::names::ShardId;
 use crate::api::projection::EventMeta;
 use crate::api::publication::{AnyState, tombstone_meta};
 use crate::format::record::Record;
+use crate::modules::contracts::{Kind, Part, visible_state};
 use crate::modules::manifest::PublicationManifest;
 use crate::modules::module::{Code, InvalidModule, VariantSchemas, describe_variants};
 use crate::modules::names::intern;
@@ -62,14 +63,18 @@ impl PublicationCode {
         let (mut mappings, mut tombstones) = (BTreeMap::new(), BTreeMap::new());
         for source in &reader.sources {
             let name = intern(&source.name);
-            if let Some(erased) = types.erased(name).filter(|_| !source.events.is_empty()) {
+            let is_given = |part: Part<'_>| self.code.manifest.is_given(types.contracts(), part);
+            let mut handled = source.events.clone();
+            handled.retain(|event| is_given(Part::member(Kind::Event, name, event)));
+            if let Some(erased) = types.erased(name).filter(|_| !handled.is_empty()) {
                 let mapping = Mapping {
                     code: Arc::clone(self),
                     source: Arc::clone(erased),
+                    events: handled,
                 };
                 mappings.insert(name, Box::new(mapping) as Box<dyn JsonMapping>);
             }
-            if source.handles_erasure {
+            if source.handles_erasure && is_given(Part::new(Kind::Aggregate, name)) {
                 let code = Arc::clone(self);
                 let mapping = move |shard: ShardId, record: &Record| {
                     let meta = tombstone_meta(shard, record);
@@ -97,6 +102,11 @@ impl PublicationCode {
         meta: &EventMeta<'_>,
         part: usize,
     ) -> Result<Option<PublicEvent>, ScriptError> {
+        let (manifest, kind) = (&self.code.manifest, meta.aggregate_type);
+        let is_own = manifest.aggregate(kind).is_some();
+        let foreign = state.filter(|_| !is_own);
+        let visible = foreign.map(|it| visible_state(manifest, kind, it.to_owned()));
+        let state = visible.as_deref().or(state);
         (event.map(|it| it.data).into_iter().chain(state)).try_for_each(check_exact)?;
         let publication = &self.manifest().reader.name;
         let request = Request::Publish {
@@ -120,7 +130,8 @@ impl PublicationCode {
         part: usize,
     ) -> Option<Result<Option<PublicEvent>, ScriptError>> {
         // A kept state is frozen, which those of the first runtime's mappings never were.
-        if self.code.manifest.runtime < 2 || check_exact(event.data).is_err() {
+        let is_own = self.code.manifest.aggregate(meta.aggregate_type).is_some();
+        if self.code.manifest.runtime < 2 || !is_own || check_exact(event.data).is_err() {
             return None;
         }
         let state = state.as_any().downcast_ref()?;
@@ -186,6 +197,8 @@ fn outcome(
 struct Mapping {
     code: Arc<PublicationCode>,
     source: Arc<ErasedType>,
+    /// The events that the publication handles, and that its module gets.
+    events: Vec<String>,
 }
 
 impl JsonMapping for Mapping {
@@ -205,10 +218,9 @@ impl JsonMapping for Mapping {
                 true => Some((self.source.states_after(journal, shard, record, state)).await?),
                 false => None,
             };
-            let source = manifest.reader.source(stream.aggregate_type());
             let mut published = Vec::new();
             for (index, event) in events.iter().enumerate() {
-                if !source.is_some_and(|source| source.handles(&event.event_type)) {
+                if !self.events.iter().any(|it| **it == *event.event_type) {
                     continue;
                 }
                 let sequence_number = event.sequence_number;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use serde::Deserialize;
+use serde_json::{Map, json};
 
 use super::batch::{CrossCheck, ViewEvent};
 use super::prefetch::Prefetch;
@@ -12,10 +13,11 @@ use super::{check_exact, kept};
 use crate::api::names::ShardId;
 use crate::api::projection::{
     Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
-    Row, RowOfState, Rows, Scope, StateHandler, missing_field, state_identity,
+    Row, RowOfState, Rows, Scope, StateHandler, Table, missing_field, state_identity,
 };
 use crate::format::modules::revision_of;
 use crate::format::record::Record;
+use crate::modules::contracts::{Kind, Part, visible_state};
 use crate::modules::manifest::ViewManifest;
 use crate::modules::module::{Code, InvalidModule};
 use crate::modules::names::intern;
@@ -66,6 +68,10 @@ impl ViewCode {
         self.definition.name
     }
 
+    pub(in crate::modules) fn tables(&self) -> &[Table] {
+        &self.definition.tables
+    }
+
     fn manifest(&self) -> &ViewManifest {
         &self.code.manifest.views[self.index]
     }
@@ -77,11 +83,16 @@ impl ViewCode {
         Some(&source.filter(|_| manifest.is_of_state)?.name)
     }
 
-    /// Returns a conflict if a column has no matching field in the state's schema.
+    /// Returns a conflict if a column has no matching field in the state's schema, or in the part that is imported.
     pub(in crate::modules) fn missing_field(&self, types: &TypeRegistry) -> Option<Conflict> {
         let kind = self.state_type().filter(|_| !self.manifest().has_row)?;
+        let imported = self.code.manifest.state_fields(kind).map(|names| {
+            let fields = Map::from_iter(names.iter().map(|it| (it.clone(), json!({}))));
+            json!({"properties": fields})
+        });
+        let state = (imported.as_ref()).or_else(|| Some(&types.get(kind)?.state))?;
         Some(Conflict::NoField {
-            column: missing_field(self.definition.tables.first()?, &types.get(kind)?.state)?,
+            column: missing_field(self.definition.tables.first()?, state)?,
             module: self.code.name.clone(),
             view: self.name().to_owned(),
             kind: kind.to_owned(),
@@ -109,12 +120,14 @@ impl ViewCode {
         shard: ShardId,
         record: &Record,
     ) -> Result<Vec<RecordedEvent>, RuleError> {
-        let source = self
-            .manifest()
-            .reader
-            .source(record.stream.aggregate_type());
+        let kind = record.stream.aggregate_type();
+        let source = self.manifest().reader.source(kind);
         let mut events = types.read_events(shard, record)?;
-        events.retain(|it| source.is_some_and(|source| source.handles(&it.event_type)));
+        events.retain(|it| {
+            let part = Part::member(Kind::Event, kind, &it.event_type);
+            source.is_some_and(|source| source.handles(&it.event_type))
+                && self.code.manifest.is_given(types.contracts(), part)
+        });
         Ok(events)
     }
 
@@ -331,11 +344,13 @@ impl Handler for ViewHandler {
 
     fn erasure(&self, aggregate_type: &str) -> Option<Box<dyn Body>> {
         let revision = self.source.get();
-        let Some((_, code)) = revision.as_deref().and_then(|it| self.current(it)) else {
+        let Some((types, code)) = revision.as_deref().and_then(|it| self.current(it)) else {
             return Some(Box::new(Replaced));
         };
         let source = code.manifest().reader.source(aggregate_type)?;
-        source.handles_erasure.then(|| {
+        let part = Part::new(Kind::Aggregate, aggregate_type);
+        let is_given = code.code.manifest.is_given(types.contracts(), part);
+        (source.handles_erasure && is_given).then(|| {
             let check = revision
                 .as_deref()
                 .and_then(|it| Some(self.cross_check(it)?.1));
@@ -385,12 +400,15 @@ impl RowOfState for ScriptedRow {
             token,
             meta: &meta,
         };
+        let (manifest, kind) = (&self.view.code.manifest, self.rules.name());
+        let is_own = manifest.aggregate(kind).is_some();
         let kept = (state.as_any().downcast_ref())
+            .filter(|_| is_own)
             .map(|state| kept::ask(script, state, |token| request(None, Some(token))));
         let output = match kept.transpose()?.flatten() {
             Some(output) => output,
             None => {
-                let json = self.rules.state_json(state)?;
+                let json = visible_state(manifest, kind, self.rules.state_json(state)?);
                 check_exact(&json)?;
                 request(Some(&json), None).exchange(script, None)?.0
             }

@@ -17,6 +17,7 @@ use crate::format::effects::JsonCommand;
 use crate::format::variant::Mismatch;
 use crate::modules::batches::Batched;
 use crate::modules::commands::{Command, LARGE_STATE_BYTES, trim};
+use crate::modules::contracts::{Contracts, visible_state};
 use crate::modules::request::{Invalid, Request, ScriptError, Sent, read_reply};
 use crate::modules::revision::Revisions;
 use crate::modules::state::{Cached, State};
@@ -28,6 +29,7 @@ const OWN_STEP: usize = 1;
 /// A request for a module's transaction, whose participants are known.
 pub(crate) struct ModuleTransaction {
     pub(super) code: Arc<TransactionCode>,
+    pub(super) contracts: Arc<Contracts>,
     pub(super) participants: Vec<Participant>,
     pub(super) body: Box<RawValue>,
     pub(super) trims: bool,
@@ -67,7 +69,7 @@ struct Rejection {
 
 fn cached(members: &dyn Members, participant: &Participant) -> Option<Cached> {
     let state = members.state(participant.index).downcast_ref::<State>()?;
-    state.cached()
+    state.cached().filter(|_| participant.is_own)
 }
 
 /// Whether the engine can go on to decide the transaction's commands.
@@ -82,7 +84,7 @@ impl ModuleTransaction {
         let small_json = |it: &Participant| {
             let state = members.state(it.index).downcast_ref::<State>()?;
             let is_small = state.known_bytes() < LARGE_STATE_BYTES && state.unserialized().0 == 0;
-            is_small.then(|| members.state_json(it.index).ok())
+            is_small.then(|| self.state(members, it).ok())
         };
         let states: Vec<_> = (self.participants.iter().map(small_json)).collect::<Option<_>>()?;
         let context = self.context(members);
@@ -118,9 +120,9 @@ impl ModuleTransaction {
         };
         let mut decisions = decided.decisions.into_iter();
         for sent in &decided.commands {
-            let Participant { index, kind, .. } = code
-                .recipient(participants, sent)
-                .map_err(|it| tx.fail(it))?;
+            let recipient = code.recipient(&self.contracts, participants, sent);
+            let recipient = recipient.map_err(|it| tx.fail(it))?;
+            let Participant { index, kind, .. } = recipient;
             let JsonCommand { name, body } = &sent.command;
             let checked = kind.check_schema(name, body.as_bytes(), sender);
             let mut parsed = checked.and_then(|()| kind.rules.parse_command(name, body.as_bytes()));
@@ -133,12 +135,24 @@ impl ModuleTransaction {
                 .as_mut()
                 .ok()
                 .and_then(|it| it.downcast_mut::<Command>());
-            if let (Some(decision), Some(command)) = (decisions.next(), command) {
+            if let (Some(decision), Some(command)) = (decisions.next(), command)
+                && recipient.is_own
+            {
                 command.decided = Some(decision);
             }
             tx.send_parsed(*index, name, parsed)?;
         }
         Ok(())
+    }
+
+    /// A participant's state, as far as the module may see it.
+    fn state(&self, members: &dyn Members, of: &Participant) -> Result<Box<RawValue>, Failure> {
+        let state = members.state_json(of.index)?;
+        Ok(visible_state(
+            &self.code.code.manifest,
+            &of.target.r#type,
+            state,
+        ))
     }
 
     fn context<'a>(&self, members: &'a dyn Members) -> TransactionContext<'a> {
@@ -199,12 +213,10 @@ impl ModuleTransaction {
                     .map(|it| it.token)
             };
             let tokens = Vec::from_iter(participants.iter().map(token));
-            let states = participants.iter().zip(&tokens).map(|(it, token)| {
-                token
-                    .is_none()
-                    .then(|| members.state_json(it.index))
-                    .transpose()
-            });
+            let states = participants
+                .iter()
+                .zip(&tokens)
+                .map(|(it, token)| token.is_none().then(|| self.state(members, it)).transpose());
             let states = states.collect::<Result<Vec<_>, _>>()?;
             let decides_commands = may_decide_commands && are_small(&states);
             let tokens = engine.map(|_| tokens.as_slice());
@@ -248,14 +260,18 @@ impl TransactionCode {
 
     fn recipient<'a>(
         &self,
+        contracts: &Contracts,
         participants: &'a [Participant],
         sent: &Sent,
     ) -> Result<&'a Participant, Failure> {
         let (kind, id, name) = (&sent.r#type, &sent.id, &sent.command.name);
         let is_it = |it: &&Participant| it.target.r#type == *kind && it.target.id == *id;
         let reason = match participants.iter().find(is_it) {
-            Some(found) if found.kind.rules.has_command(name) => return Ok(found),
-            Some(_) => format!("`{kind}` has no command `{name}`"),
+            Some(found) => match self.code.check_sent(contracts, kind, &sent.command) {
+                Ok(()) if found.kind.rules.has_command(name) => return Ok(found),
+                Ok(()) => format!("`{kind}` has no command `{name}`"),
+                Err(error) => error.to_string(),
+            },
             None => format!(
                 "the transaction sends `{name}` to {kind}/{id}, which is not one of its `participants`"
             ),

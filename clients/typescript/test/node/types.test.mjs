@@ -26,6 +26,10 @@ const SALES = `export default {
       on: { account: { AccountOpened() {} } },
     },
   },
+  imports: [
+    { module: "rust", kind: "event", subject: "account", member: "AccountOpened", forms: [{ version: 1, schema: {} }] },
+    { module: "rust", kind: "view", subject: "accounts", forms: [{ schema: {} }] },
+  ],
 };`;
 
 test("generated types name the node's aggregates, and a program that uses them runs", { timeout: TIMEOUT_MS }, async (t) => {

@@ -202,9 +202,8 @@ fn inboxes(settings: &Settings, found: &mut Vec<Violation>) {
             let rule = format!("`{key}` takes codes such as \"account-not-open\", not {code:?}");
             found.push(Violation::new(&[&key], rule));
         }
-        if inbox.secret_files.is_empty()
-            && (inbox.signature.is_some() || inbox.retryable.is_empty())
-        {
+        let has_other_use = !inbox.retryable.is_empty() || !inbox.modules.is_empty();
+        if inbox.secret_files.is_empty() && (inbox.signature.is_some() || !has_other_use) {
             let key = format!("inboxes.{name}.secret_files");
             let rule = format!("`{key}` must list at least one file");
             found.push(Violation::new(&[&key], rule));

@@ -63,6 +63,7 @@ impl Schema {
             signature: Some(super::SignatureScheme::Standard),
             secret_files,
             retryable: vec![String::new()],
+            modules: vec![String::new()],
         };
         example.inboxes.insert(ANY_NAME.to_owned(), inbox);
         let source = SourceSettings::example();
@@ -77,6 +78,7 @@ impl Schema {
             headers_file: Some("x".into()),
             proxy: "x".into(),
             ca_file: Some("x".into()),
+            modules: vec![String::new()],
         };
         example.endpoints.insert(ANY_NAME.to_owned(), endpoint);
         let call = CallSettings::default();

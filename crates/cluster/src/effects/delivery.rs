@@ -161,6 +161,7 @@ impl Deliverer {
         if effect.depth > self.max_depth {
             return Err(Undeliverable::TooDeep(effect.depth));
         }
+        self.check_export(effect).map_err(Undeliverable::Target)?;
         let cause = cause_of(shard, effect);
         let is_repeated = AtomicBool::new(false);
         let outcome = if effect.delivery.call_name().is_some() {
@@ -179,6 +180,12 @@ impl Deliverer {
         self.observe(effect, &outcome);
         self.reply(effect, traceparent, cause, &outcome).await?;
         Ok(outcome)
+    }
+
+    /// Fails while a module's effect goes to something that its owner does not export.
+    fn check_export(&self, effect: &PendingEffect) -> Result<(), Failure> {
+        let source = effect.id.source.aggregate_type();
+        (self.router.current_types()).check_delivery(source, &effect.delivery)
     }
 
     fn outcomes(&self, effect: &PendingEffect, traceparent: &str, cause: &Cause) -> Outcomes {
@@ -272,6 +279,7 @@ impl Deliverer {
     ) -> Result<(), Failure> {
         let (router, delivery) = (&self.router, &effect.delivery);
         let probed = async {
+            self.check_export(effect)?;
             let is_call = delivery.call_name().is_some();
             let mut replies = delivery.sample_replies(None);
             if is_call {

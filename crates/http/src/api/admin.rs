@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod doctor;
 pub(crate) mod health;
+pub(crate) mod module_contract;
 pub(crate) mod module_logs;
 pub(crate) mod modules;
 pub(crate) mod projections;

@@ -90,7 +90,7 @@ pub(crate) enum Permission {
     Inbox,
     /// `deploy:` for the module in the path. Requests that change something are audited.
     Deploy,
-    /// Any `deploy:` permission. The handler must show only permitted modules.
+    /// Any `deploy:` permission. The handler must show only permitted modules, and what others export.
     SomeDeploy,
     /// `route:` for this prefix of an application's own routes.
     Route(&'static str),

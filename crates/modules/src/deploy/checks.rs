@@ -10,7 +10,7 @@ use phalanx_actors::request::Failure;
 use phalanx_cluster::routing::calls::Limit;
 use phalanx_outbox::Outbox;
 
-use super::{Deployment, views};
+use super::{Deployment, contracts, views};
 use crate::Modules;
 use crate::compatibility::{self, ACCEPT_LOSS, Reason, ReasonCode};
 use crate::error::{DeployError, LoadError, not_ready};
@@ -133,6 +133,8 @@ impl Modules {
         outbox: Option<&Outbox>,
     ) -> Result<Unreadable, DeployError> {
         let options = deployment.options;
+        let types = self.model.current_types();
+        refuse(contracts::reserved_names(next, types.contracts()))?;
         let is_rollback = |module: &str| compatibility::is_rollback(before, next, module);
         let (mut reasons, mut if_stored) =
             compatibility::check_events(before, next, options.accept_loss);
@@ -189,12 +191,25 @@ impl Modules {
                     current.as_deref(),
                     is_deployed,
                 )?);
-                reasons.extend(compatibility::check_readers(next, &revision.types));
+                reasons.extend(compatibility::check_readers(before, next, &revision.types));
+                reasons.extend(contracts::check(next, revision.types.contracts()));
             }
             Err(LoadError::Conflicts(conflicts)) => {
                 for conflict in conflicts {
                     let code = match &conflict {
-                        Conflict::NoSource { module, .. } | Conflict::NoField { module, .. }
+                        Conflict::NotExported { module, owner, .. } => {
+                            let detail = match is_deployed(module) {
+                                true => conflict.to_string(),
+                                false => {
+                                    format!("{conflict}; {}", contracts::remedy(module, owner))
+                                }
+                            };
+                            reasons.push(ReasonCode::InUse.because(detail));
+                            continue;
+                        }
+                        Conflict::NoSource { module, .. }
+                        | Conflict::NoField { module, .. }
+                        | Conflict::NotImported { module, .. }
                             if !is_deployed(module) =>
                         {
                             ReasonCode::InUse
@@ -202,10 +217,12 @@ impl Modules {
                         Conflict::NoField { .. } => {
                             return Err(DeployError::Invalid(conflict.to_string()));
                         }
-                        Conflict::NoSource { .. } if reasons.is_empty() => {
+                        Conflict::NoSource { .. } | Conflict::NotImported { .. }
+                            if reasons.is_empty() =>
+                        {
                             return Err(DeployError::Invalid(conflict.to_string()));
                         }
-                        Conflict::NoSource { .. } => continue,
+                        Conflict::NoSource { .. } | Conflict::NotImported { .. } => continue,
                         _ => ReasonCode::NameTaken,
                     };
                     reasons.push(code.because(conflict.to_string()));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::Deployment;
 use crate::Modules;
 use crate::loader::Installed;
 use crate::service::{Argument, Request};
@@ -14,9 +15,17 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 impl Modules {
     /// Warns of members that lack an endpoint which a module calls. This is not an error, because calls wait until
     /// their endpoint is configured, and one member's settings must not block a rollback.
-    pub(super) async fn endpoint_warnings(&self, next: &Installed) -> Vec<String> {
-        let calls = next.manifests().flat_map(|(_, it)| &it.calls);
-        let needed = BTreeSet::from_iter(calls.map(|it| it.endpoint.clone()));
+    pub(super) async fn endpoint_warnings(
+        &self,
+        deployment: &Deployment,
+        next: &Installed,
+    ) -> Vec<String> {
+        let mut needed = BTreeSet::new();
+        for (name, manifest) in next.manifests() {
+            if deployment.may_deploy(name) {
+                needed.extend(manifest.calls.iter().map(|it| it.endpoint.clone()));
+            }
+        }
         if needed.is_empty() {
             return Vec::new();
         }

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use phalanx_actors::modules::manifest::{AggregateManifest, Manifest};
+use phalanx_actors::modules::manifest::AggregateManifest;
 use serde_json::Value;
 
+use super::Deployment;
 use crate::comparison::{Changes, Identifiers};
-use crate::compatibility::{self, ACCEPT_LOSS, Reason, ReasonCode};
+use crate::compatibility::{ACCEPT_LOSS, Reason, ReasonCode};
 use crate::index::Index;
 use crate::loader::Installed;
-use crate::plan::{AffectedModule, DeploymentPlan, PlannedRebuild, StateChangeKind};
+use crate::plan::{AffectedModule, DeploymentPlan, PlannedRebuild};
 use crate::sample::{EventCount, Survey, undeclared_change};
 use crate::schemas::fields;
 
@@ -18,7 +19,7 @@ use crate::schemas::fields;
 pub(super) struct Reviewer<'a> {
     pub(super) before: &'a Installed,
     pub(super) next: &'a Installed,
-    pub(super) accepts_loss: bool,
+    pub(super) deployment: &'a Deployment,
     /// `phalanx dev` deploys each edit, and has no data to protect.
     pub(super) is_development: bool,
 }
@@ -45,14 +46,19 @@ impl Reviewer<'_> {
         mut unprotected: Vec<String>,
         index: &mut Index,
     ) -> Review {
+        let accepts_loss = self.deployment.options.accept_loss;
         survey.judge_vanished_values(self.next);
+        // The failure of another module's view may quote that module's data.
+        let is_hidden = |view: &str| self.deployment.hides_view(self.next, view);
+        (survey.warnings)
+            .retain(|subject, _| !subject.strip_prefix("view ").is_some_and(is_hidden));
         let mut review = Review {
             exposures: survey.exposures.warnings(),
             ..Review::default()
         };
         unprotected.extend(survey.revealed.descriptions());
         for detail in unprotected {
-            match self.accepts_loss || self.is_development {
+            match accepts_loss || self.is_development {
                 true => review.exposures.push(detail),
                 false => review.reasons.push(
                     ReasonCode::ProtectionRemoved
@@ -65,30 +71,22 @@ impl Reviewer<'_> {
             .warnings
             .extend(survey.unique.warnings(self.before, self.next));
         review.warnings.extend(survey.warnings.into_values());
-        let mut losses = Vec::from_iter(survey.losses.into_values());
         for (owner, new) in self.next.aggregates() {
             let kind = &new.name;
-            let is_deployed = self.next.entry(owner).revision == self.next.index.revision;
+            let is_deployed = self.next.is_deployed(owner);
             let Some((former_owner, old)) = self.before.aggregate(kind).filter(|_| is_deployed)
             else {
                 continue;
             };
-            let words = Identifiers::of(&[(self.before, former_owner), (self.next, owner)]);
-            let (mut former, mut changed) = declared_changes(old, new, &words);
             if let Some(states) = survey
                 .states
                 .iter_mut()
                 .find(|it| it.aggregate_type == *kind && it.changed > 0)
             {
+                let words = Identifiers::of(&[(self.before, former_owner), (self.next, owner)]);
+                let mut former = declared_fields(old, new, &words);
                 former.extend(survey.former.remove(kind).unwrap_or_default());
                 states.reclassify(&former);
-                for field in states
-                    .fields
-                    .iter()
-                    .filter(|it| it.change != StateChangeKind::Added)
-                {
-                    *changed.entry(field.path.clone()).or_default() |= field.change.is_loss();
-                }
                 if survey.undeclared.contains(kind) {
                     match states.only_adds() {
                         true => refold_for_additions(index, owner),
@@ -97,61 +95,44 @@ impl Reviewer<'_> {
                 }
                 review.plan.states.push(states.clone());
             }
-            losses.extend(self.find_affected_readers(kind, &changed, &mut review.plan.modules));
         }
-        for loss in losses {
-            match self.accepts_loss {
+        for loss in survey.losses.into_values() {
+            match accepts_loss {
                 true => review.warnings.push(loss.detail),
                 false => review
                     .reasons
                     .push(loss.code.because(format!("{loss}, or {ACCEPT_LOSS}"))),
             }
         }
-        for (kind, command) in compatibility::changed_commands(self.before, self.next) {
-            let senders = compatibility::senders(self.next, kind, command);
-            review
-                .plan
-                .modules
-                .extend(senders.map(|name| AffectedModule {
-                    name: name.clone(),
-                    detail: compatibility::seems_to_send(kind, command),
-                }));
-        }
-        review.plan.views = self.rebuilds(index, &survey.events);
+        let rebuilds = self.rebuilds(index, &survey.events).into_iter();
+        let (shown, hidden): (Vec<_>, Vec<_>) =
+            rebuilds.partition(|it| self.deployment.may_deploy(&it.module));
+        review.plan.modules = self.affected_modules(&hidden);
+        review.plan.views = shown;
         review.plan.pending = survey.pending;
         review
     }
 
-    /// Adds the other modules that read changed state fields to `affected`. Returns a reason to refuse the deployment
-    /// for each such field that is removed or changes type.
-    fn find_affected_readers(
-        &self,
-        kind: &str,
-        changed: &ChangedFields,
-        affected: &mut Vec<AffectedModule>,
-    ) -> Vec<Reason> {
-        let mut losses = Vec::new();
+    /// `hidden` has the rebuilds that the plan does not describe.
+    fn affected_modules(&self, hidden: &[PlannedRebuild]) -> Vec<AffectedModule> {
+        let mut affected = Vec::new();
         for (name, manifest) in self.next.manifests() {
-            let words = Identifiers::of(&[(self.next, name)]);
-            let is_deployed = self.next.entry(name).revision == self.next.index.revision;
-            if changed.is_empty() || is_deployed || !gets_state(manifest, kind, &words) {
-                continue;
-            }
-            for (path, is_lost) in changed.iter().filter(|(path, _)| words.has_field(path)) {
-                let detail = format!("seems to read `{path}` of the state of `{kind}`");
-                if *is_lost {
-                    losses.push(ReasonCode::InUse.because(format!(
-                        "the module `{name}` {detail}, which this version removes or changes to a different type; adapt \
-                         that module and deploy both in one command"
-                    )));
-                }
+            let mut note = |detail: &str| {
                 affected.push(AffectedModule {
                     name: name.to_owned(),
-                    detail,
+                    detail: detail.to_owned(),
                 });
+            };
+            if manifest.is_unbounded() && !self.next.is_deployed(name) {
+                note(
+                    "is from an earlier release and has no imports, so only the events that it handles are protected",
+                );
+            }
+            if hidden.iter().any(|it| it.module == name) {
+                note("has a view that is rebuilt");
             }
         }
-        losses
+        affected
     }
 
     fn rebuilds(
@@ -203,46 +184,18 @@ impl Reviewer<'_> {
     }
 }
 
-/// Maps each changed field's path to whether the field is removed or changes type.
-type ChangedFields = BTreeMap<String, bool>;
-
-/// Compares two versions of an aggregate type using only their initial states and state schemas. Returns the old
-/// state's field paths, and the fields that are removed or change type.
-fn declared_changes(
+/// The field paths that the old version's initial state and state schema show.
+fn declared_fields(
     old: &AggregateManifest,
     new: &AggregateManifest,
     words: &Identifiers,
-) -> (BTreeSet<String>, ChangedFields) {
+) -> BTreeSet<String> {
     let [before, after] =
         [old, new].map(|it| serde_json::from_str::<Value>(&it.initial).unwrap_or_default());
     let mut initial = Changes::default();
     initial.compare(words, 0, &before, &after);
-    let lost = (initial.counts(&new.name, None).fields.into_iter())
-        .filter(|it| it.change.is_loss())
-        .map(|it| it.path)
-        .chain(fields::removed(&old.state, &new.state))
-        .chain(fields::retyped(&old.state, &new.state));
     initial.former.extend(fields::all(&old.state).into_keys());
-    (initial.former, lost.map(|path| (path, true)).collect())
-}
-
-/// Whether a module's views, publications or transactions may receive the state of aggregates of type `kind`.
-fn gets_state(manifest: &Manifest, kind: &str, words: &Identifiers) -> bool {
-    let views = manifest
-        .views
-        .iter()
-        .filter(|it| it.is_of_state)
-        .map(|it| &it.reader);
-    let publications = manifest
-        .publications
-        .iter()
-        .filter(|it| it.with_state)
-        .map(|it| &it.reader);
-    views
-        .chain(publications)
-        .flat_map(|it| &it.sources)
-        .any(|it| it.name == kind)
-        || (!manifest.transactions.is_empty() && words.has(kind))
+    initial.former
 }
 
 /// Forces a replay of the module's states from their events, because existing snapshots lack the new fields. The

@@ -4,7 +4,8 @@
 //! can still load the stored modules.
 
 use phalanx_actors::modules::Revision;
-use phalanx_actors::modules::manifest::{Manifest, ViewManifest};
+use phalanx_actors::modules::contracts::{Kind, Part};
+use phalanx_actors::modules::manifest::{LinkManifest, Manifest, ViewManifest};
 
 use crate::compatibility::{Reason, ReasonCode};
 use crate::error::DeployError;
@@ -38,7 +39,13 @@ pub(super) fn check(
 
 fn problem(manifest: &Manifest, view: &ViewManifest, revision: &Revision) -> Option<String> {
     let (name, views) = (&view.reader.name, &revision.projections);
-    if let Err(error) = views.check_links(views.get(name)?) {
+    // Only an import leads to a view that is absent. Its links are checked once their owner is deployed.
+    let is_absent = |link: &LinkManifest| {
+        views.get(&link.view).is_none() && manifest.needs_import(Part::new(Kind::View, &link.view))
+    };
+    if let Err(error) = views.check_links(views.get(name)?)
+        && !view.links.iter().any(is_absent)
+    {
         return Some(error.to_string());
     }
     if manifest.api == 1 || view.is_scoped || view.keeps_erased {

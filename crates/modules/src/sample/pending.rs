@@ -29,9 +29,10 @@ impl Sampler<'_> {
     pub(super) fn check_pending(
         &mut self,
         changed: &BTreeSet<(&str, &str)>,
+        narrowed: &BTreeSet<String>,
         until: Instant,
     ) -> Result<(), Failure> {
-        if changed.is_empty() {
+        if changed.is_empty() && narrowed.is_empty() {
             return Ok(());
         }
         let (shard, deadline) = (self.shard, self.deadline.max(Instant::now() + MAX_OVERRUN));
@@ -39,10 +40,11 @@ impl Sampler<'_> {
             "timed out before all pending timers and effects of shard {shard} were checked"
         );
         // Calls are never timers, so skip timers if only calls changed.
-        let pending = match changed.iter().all(|(kind, _)| *kind == CALL_TYPE) {
-            true => EffectRange::ready(self.shard),
-            false => EffectRange::pending(self.shard),
-        };
+        let pending =
+            match narrowed.is_empty() && changed.iter().all(|(kind, _)| *kind == CALL_TYPE) {
+                true => EffectRange::ready(self.shard),
+                false => EffectRange::pending(self.shard),
+            };
         for mut range in [pending, EffectRange::parked(self.shard)] {
             loop {
                 let page = self
@@ -55,6 +57,9 @@ impl Sampler<'_> {
                         return Ok(());
                     }
                     self.check_effect(effect, changed)?;
+                    if narrowed.contains(effect.id.source.aggregate_type()) {
+                        self.check_import(effect);
+                    }
                 }
                 let Some(next) = page.next.filter(|_| page.has_more) else {
                     break;
@@ -67,6 +72,26 @@ impl Sampler<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a version that lacks the import for one of its module's pending effects.
+    fn check_import(&mut self, effect: &PendingEffect) {
+        let source = effect.id.source.aggregate_type();
+        if let Some(missing) = self.missing_import(source, &effect.delivery) {
+            let detail = format!("the effect {} is still pending, but {missing}", effect.id);
+            let refusal = self.survey.refusals.entry(missing);
+            refusal.or_insert(ReasonCode::PendingCommand.because(detail));
+        }
+    }
+
+    /// An effect's id, unless that would name an aggregate of other code than is being deployed.
+    fn shown_id(&self, effect: &PendingEffect) -> String {
+        let kind = effect.id.source.aggregate_type();
+        let owner = self.next.aggregate(kind).map(|(owner, _)| owner);
+        match kind.starts_with('_') || owner.is_some_and(|it| self.next.is_deployed(it)) {
+            true => effect.id.to_string(),
+            false => format!("of an aggregate of `{kind}`"),
+        }
     }
 
     /// Warns if the new module version would change a pending call's HTTP request. This is not an error, because the
@@ -82,10 +107,11 @@ impl Sampler<'_> {
             && let Some(sent) = request(self.active)
             && request(self.candidate) != Some(sent)
         {
+            let id = self.shown_id(effect);
             self.found.warnings.push(format!(
-                "the pending call {} would send a different request with the same idempotency key; a provider that has seen the key may refuse it",
-                effect.id
-));
+                "the pending call {id} would send a different request with the same idempotency key; a provider that has \
+                 seen the key may refuse it"
+            ));
         }
     }
 
@@ -126,6 +152,7 @@ impl Sampler<'_> {
                 None if kind == TRANSACTION_TYPE => types.check_transaction(name, body),
                 None => types.check_command(kind, name, body.as_bytes(), true),
             };
+            let id = self.shown_id(effect);
             let pending = || {
                 let what = if delivery.timer.is_some() {
                     "timer"
@@ -137,7 +164,7 @@ impl Sampler<'_> {
                     TRANSACTION_TYPE => format!("send the transaction `{name}`"),
                     _ => format!("send `{name}` to {target}"),
                 };
-                format!("the {what} {} is still waiting to {action}", effect.id)
+                format!("the {what} {id} is still waiting to {action}")
             };
             let subject = format!("{kind}/{name}");
             if !self.survey.refusals.contains_key(&subject)

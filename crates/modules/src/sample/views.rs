@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use phalanx_actors::format::erasure::is_erased;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::modules::Revision;
 use phalanx_actors::modules::manifest::ViewManifest;
+use phalanx_actors::modules::{Replay, Revision};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::Preview;
 use phalanx_actors::replay::ports::Journal as _;
@@ -79,10 +79,28 @@ impl Sampler<'_> {
         let records = records.take_while(|it| !is_erased(it));
         let records = Vec::from_iter(records.map(|it| (self.shard, it)));
         let [active, candidate] = &self.comparison.revisions;
-        match failure(candidate, view, &records)? {
-            Some(found) if failure(active, view, &records)?.is_none() => Ok(Some(found)),
-            _ => Ok(None),
-        }
+        let Some(found) = failure(candidate, view, &records)? else {
+            return Ok(None);
+        };
+        let is_new = failure(active, view, &records)?.is_none()
+            && !self.fails_in_other_code(stream, records)?;
+        Ok(is_new.then_some(found))
+    }
+
+    /// Whether code that is not being deployed fails on a stream's records. Its error may quote its private data.
+    fn fails_in_other_code(
+        &self,
+        stream: &StreamName,
+        records: Vec<(ShardId, Record)>,
+    ) -> Result<bool, Failure> {
+        let kind = stream.aggregate_type();
+        let is_deployed =
+            (self.next.aggregate(kind)).is_some_and(|(it, _)| self.next.is_deployed(it));
+        let Some(mut replay) = Replay::new(self.candidate, kind).filter(|_| !is_deployed) else {
+            return Ok(false);
+        };
+        replay.fold(&Vec::from_iter(records.into_iter().map(|(_, it)| it)))?;
+        Ok(replay.failure().is_some())
     }
 }
 

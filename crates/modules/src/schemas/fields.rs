@@ -68,18 +68,6 @@ pub(crate) fn removed(old: &Value, new: &Value) -> Vec<String> {
         .collect()
 }
 
-/// The fields whose old and new types are disjoint.
-pub(crate) fn retyped(old: &Value, new: &Value) -> Vec<String> {
-    let (mut old, new) = (all(old), all(new));
-    old.retain(|path, before| {
-        !before.is_empty()
-            && new
-                .get(path)
-                .is_some_and(|after| !after.is_empty() && after.is_disjoint(before))
-    });
-    old.into_keys().collect()
-}
-
 /// Whether the data has a value other than null at a path.
 pub(crate) fn is_set(data: &Value, path: &str) -> bool {
     let Some(path) = path.strip_prefix('/') else {
@@ -190,7 +178,6 @@ mod tests {
         let old = order(json!({"fee": {"type": "integer"}, "sku": {"type": "integer"}}));
         let new = order(json!({"sku": {"type": "string"}}));
         assert_eq!(removed(&old, &new), ["/lines/*/fee"]);
-        assert_eq!(retyped(&old, &new), ["/lines/*/sku"]);
         assert!(removed(&old, &json!({"type": "object"})).is_empty());
 
         let data = Example::of(&old).data;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 
 import { sealObject } from "../../runtime/json.js";
-import { violation } from "./module.js";
+import { violation } from "./json-schema.js";
 
 /** @typedef {import("../../runtime/runner.js").Event} Event */
 /** @typedef {Record<string, any>} Reply Like the result of `Runner.decide`: has `events`, `rejection` or `invalid`. */

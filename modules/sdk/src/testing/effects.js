@@ -3,9 +3,10 @@
 
 import { readEffects } from "../../runtime/effects.js";
 import { ContractError } from "../../runtime/json.js";
+import { deliveredBy } from "../../runtime/made.js";
 import { transactionIn } from "../../runtime/sends.js";
 import { nextTime } from "./cron.js";
-import { violation } from "./module.js";
+import { violation } from "./json-schema.js";
 
 /** @typedef {import("./module.js").LoadedModule} LoadedModule */
 /** @typedef {ReturnType<typeof readEffects>} Effects */
@@ -28,6 +29,12 @@ export function checkEffects(module, source, effects) {
     if (!mismatch || (field && `${mismatch.pointer}/`.startsWith(`/${field}/`))) return;
     throw new ContractError(`an effect is invalid: \`${name}\` for ${type} ${violation(mismatch)}`);
   };
+  for (const { action } of effects) {
+    const [sent, claimed] = [deliveredBy(action, source), action.claim ?? action.release];
+    if (sent) module.boundary.checkSent(sent);
+    if (claimed) module.boundary.checkClaim(claimed.namespace);
+    if (action.erase) module.boundary.check({ kind: "erase", subject: action.erase.type });
+  }
   for (const { call, timer } of effects.map(({ action }) => action)) {
     // Called only to validate the timer: `nextTime` throws for an unknown time zone.
     if (timer?.cron) nextTime(timer.cron, timer.zone, 0);

@@ -43,3 +43,8 @@ function mismatchOf(error) {
   const unknown = error?.params.additionalProperty;
   return { pointer: error?.instancePath ?? "", detail: `${error?.message}${unknown === undefined ? "" : `, but has ${unknown}`}` };
 }
+
+/** @param {Mismatch} mismatch */
+export function violation({ pointer, detail }) {
+  return `violates its schema${pointer && ` at ${pointer}`}: ${detail}`;
+}

@@ -9,7 +9,8 @@ import { load } from "../../runtime/load.js";
 import { Runner } from "../../runtime/runner.js";
 import { certainMismatch } from "../../runtime/schema.js";
 import { MAX_STATE_BYTES } from "../../runtime/weight.js";
-import { compile } from "./json-schema.js";
+import { Boundary } from "./boundary.js";
+import { compile, violation } from "./json-schema.js";
 import { sandboxed } from "./sandbox.js";
 
 /** @typedef {import("../../runtime/runner.js").Event} Event */
@@ -34,6 +35,7 @@ export class LoadedModule {
     this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"), { maxStateBytes });
     /** False under `api` 1 and 2, which only a version that an earlier release stored can have. */
     this.isCurrent = this.#runner.isCurrent;
+    this.boundary = new Boundary(manifest, this.isCurrent);
     for (const group of /** @type {Group[]} */ (["aggregates", "publications", "calls", "transactions"])) {
       for (const owner of this.all(group)) {
         if (owner.schema) this.#validators.set(owner, validator(owner, definition[group][owner.name], `${group}.${owner.name}`, this.api));
@@ -178,7 +180,10 @@ export class LoadedModule {
    */
   read(type, { type: name, data, version }, meta) {
     const event = { type: name, data: sealObject(data, `the given event \`${name}\``), version };
-    if (!this.has(type)) return [event];
+    if (!this.has(type)) {
+      this.boundary.checkGiven({ kind: "event", subject: type, member: name }, event.data);
+      return [event];
+    }
     const aggregate = this.aggregate(type);
     const current = this.part(aggregate, "events", name).version;
     if (version !== undefined && !(Number.isInteger(version) && version >= 1 && version <= current)) {
@@ -189,11 +194,6 @@ export class LoadedModule {
     for (const it of events) this.conform(aggregate, "events", it.type, it.data);
     return events;
   }
-}
-
-/** @param {Mismatch} mismatch */
-export function violation({ pointer, detail }) {
-  return `violates its schema${pointer && ` at ${pointer}`}: ${detail}`;
 }
 
 /**

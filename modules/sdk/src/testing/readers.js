@@ -101,7 +101,7 @@ class ReaderTest {
       for (const event of module.read(type, stored, meta)) {
         if (folds) stream.state = module.run((runner) => runner.fold(type, stream.state, [event], false));
         if (!source || !(reader.isOfState || source.events.includes(event.type))) continue;
-        if (needsState && !folds) stream.state = seal(recorded.state, `the \`state\` that is given for ${type}`);
+        if (needsState && !folds) stream.state = seal(module.boundary.visible(type, recorded.state), `the \`state\` that is given for ${type}`);
         yield { type, event, meta, state: stream.state };
       }
     }

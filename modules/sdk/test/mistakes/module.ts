@@ -2,7 +2,9 @@
 
 import { defineAggregate, defineModule, defineTransaction, type Aggregate, type Send } from "phalanx-sdk";
 import { z } from "zod";
+import { rust } from "../rust.contract.js";
 import { stock } from "../shop.js";
+import { warehouse } from "../warehouse.contract.js";
 import { seat } from "./seat.js";
 
 const id = "a";
@@ -32,7 +34,7 @@ const order = defineAggregate({
         { call: "ping" },
         { erase: "seat", id },
         // These are outside the module.
-        { send: "account", id, command: "Anything" },
+        { send: "account", id, command: "Deposit", body: { amount_cents: 1 } },
         { send: "stock", id, command: "Take" } satisfies Send<typeof stock>,
         { transaction: "Elsewhere" as string },
       ],
@@ -41,7 +43,7 @@ const order = defineAggregate({
 });
 const call = { endpoint: "payments", request: () => ({}), response: () => ({ output: null }) };
 const aggregates = { seat, order };
-const rest = { transactions: { Book }, calls: { charge: { ...call, schema: { cents: z.int() } }, ping: call } };
+const rest = { imports: [rust], transactions: { Book }, calls: { charge: { ...call, schema: { cents: z.int() } }, ping: call } };
 defineModule({ api: 3, aggregates, ...rest });
 
 const erased: Aggregate<{ state: unknown; commands: object; events: object; rejections: object }> = order;
@@ -63,7 +65,7 @@ const erasing = defineAggregate({ erase: () => [{ erase: "saet", id }] });
 // @ts-expect-error erasing.erase: the module has no type 'saet'
 defineModule({ api: 3, aggregates: { erasing } });
 
-// @ts-expect-error the module has no type 'saet'. If it is defined elsewhere, add it to ForeignEvents
+// @ts-expect-error the module has no type 'saet'; if another module exports it, add its aggregates.saet.commands.Hold to imports
 defineModule({ api: 3, aggregates: sending({ send: "saet", id, command: "Hold" }) });
 // @ts-expect-error the command seat.Hold needs the field 'by'
 defineModule({ api: 3, aggregates: sending({ send: "seat", id, command: "Hold" }) });
@@ -83,7 +85,7 @@ defineModule({ api: 3, aggregates: sending({ timer: "late", at: 0, command: "Can
 defineModule({ api: 3, aggregates: sending({ claim: "a", value: "b", rejected: { command: "Cancel", field: "reason", body: { ntoe: "" } } }) });
 // @ts-expect-error the key 'rejcted' is unknown
 defineModule({ api: 3, aggregates: sending({ claim: "a", value: "b", rejcted: { command: "Confirm" } }) });
-// @ts-expect-error the module has no transaction 'Boko'. If it is defined elsewhere, write: 'Boko' as string
+// @ts-expect-error the module has no transaction 'Boko'; if another module exports it, add its transactions.Boko to imports
 defineModule({ api: 3, aggregates: sending({ transaction: "Boko" }), ...rest });
 // @ts-expect-error the transaction Book needs the field 'seat'
 defineModule({ api: 3, aggregates: sending({ timer: "book", at: 0, transaction: "Book" }), ...rest });
@@ -108,7 +110,7 @@ const named = defineAggregate({
   },
 });
 const untyped = defineAggregate({ events: { Set: { evolve, effects: (): any => [] }, Met: { evolve, effects: () => [{ cancel: "any" }] } } });
-defineModule({ api: 3, aggregates: { timed, named, untyped } });
+defineModule({ api: 3, aggregates: { timed, named, untyped }, claims: ["a"] });
 const missed = defineAggregate({
   commands,
   events: {
@@ -202,7 +204,7 @@ defineModule({ api: 3, aggregates: { retyped } });
 // Columns.
 const seats = { aggregates: { seat, order: defineAggregate({ commands }) } };
 defineModule({ api: 3, ...seats, views: { a: { from: "seat", columns: { holder: "text" }, indexes: [["holder"]] }, b: { from: "seat", key: "code", columns: ["holder"] } } });
-defineModule({ api: 3, ...seats, views: { a: { from: "seat", key: "code", columns: { code: "text" } }, b: { from: "account", columns: { any: "text" } } } });
+defineModule({ api: 3, ...seats, views: { a: { from: "seat", key: "code", columns: { code: "text" } }, b: { from: "account", columns: ["is_open"] } }, imports: [rust] });
 defineModule({ api: 3, ...seats, views: { a: { from: "seat", columns: { size: "integer" }, row: ({ holder }) => ({ size: holder.length }) } } });
 // @ts-expect-error views.a.columns: the state of seat has no field 'hodler'
 defineModule({ api: 3, ...seats, views: { a: { from: "seat", columns: { hodler: "text" } } } });
@@ -220,3 +222,29 @@ const events = { held: schema };
 defineModule({ api: 3, ...seats, publications: { a: { events, on: { seat: { Held: ({ by }) => (by ? { type: "held", data: { reason: by } } : null) } } } } });
 // @ts-expect-error publications.a.on.seat.Held: the event held has no field 'ntoe'
 defineModule({ api: 3, ...seats, publications: { a: { events, on: { seat: { Held: ({ by }) => ({ type: "held", data: { reason: by, ntoe: by } }) } } } } });
+
+// Exports and imports.
+const { product } = warehouse.aggregates;
+const imports = [product.events.Restocked];
+const reserving = sending({ send: "product", id, command: "Reserve", body: { count: 1 } });
+defineModule({ api: 3, aggregates: reserving, imports: [warehouse] });
+// @ts-expect-error the command product.Reserve is not imported; if another module exports it, add its aggregates.product.commands.Reserve to imports
+defineModule({ api: 3, aggregates: reserving, imports });
+// @ts-expect-error the command product.Reserve needs a number in 'count'
+defineModule({ api: 3, aggregates: sending({ send: "product", id, command: "Reserve", body: { count: "1" } }), imports: [product] });
+// @ts-expect-error add its aggregates.product.erase to imports
+defineModule({ api: 3, aggregates: sending({ erase: "product", id }), imports });
+// @ts-expect-error the call quote has no field 'cuont'
+defineModule({ api: 3, aggregates: sending({ call: "quote", body: { cuont: 1 } }), imports: [warehouse.calls] });
+defineModule({ api: 3, aggregates: sending({ claim: "sku:eu", value: id }), imports: [warehouse.claims.sku] });
+// @ts-expect-error the claim 'sku' is not declared; add it to claims, or import it
+defineModule({ api: 3, aggregates: sending({ claim: "sku", value: id }), claims: ["emails"] });
+// @ts-expect-error views.a: the state of product is not imported
+defineModule({ api: 3, imports, views: { a: { from: "product", columns: { stock: "integer" } } } });
+// @ts-expect-error views.a: the module has no view 'deliveries'
+defineModule({ api: 3, ...seats, views: { a: { from: "seat", links: { to: { column: "holder", view: "deliveries" } } } } });
+const Count = defineTransaction({ product }, { participants: () => [{ type: "product", id }], decide: () => [] });
+// @ts-expect-error transactions.Count.participants: the module has no type 'product'
+defineModule({ api: 3, transactions: { Count } });
+// @ts-expect-error "Hlod"
+defineModule({ api: 3, ...seats, exports: { aggregates: { seat: { commands: ["Hlod"] } } } });

@@ -155,7 +155,7 @@ function inDialect(dialect: Dialect, top: Schemas): object {
 /** Each type has an inbox and a transaction of its name, which send it `Set`. */
 export function generate(seed: number): { module: any; planted: Planted[] } {
   const draw = new Draw(seed);
-  const module: any = { api: 3, aggregates: {}, inboxes: {}, transactions: {} };
+  const module: any = { api: 3, aggregates: {}, inboxes: {}, transactions: {}, claims: [] };
   const planted: Planted[] = [];
   for (const slip of SLIPS) {
     for (const dialect of slip.dialects ?? DIALECTS) {
@@ -178,6 +178,7 @@ export function generate(seed: number): { module: any; planted: Planted[] } {
         events: { Set: { schema: data, evolve: (_state: any, it: any) => it, ...(effects && { effects }) } },
       };
       const sent = (route: string) => [{ send: type, id: idOf(route), command: "Set", body: made }];
+      module.claims.push(type);
       module.inboxes[type] = { id: () => "event", map: () => sent("receive") };
       module.transactions[type] = { schema: usual, participants: () => [{ type, id: idOf("transact") }], decide: () => sent("transact") };
       planted.push({ type, description: `${slip.name} (${[dialect, ...layers.map((it) => it.name)].join(", ")})`, requests });

@@ -1,14 +1,16 @@
-//! Bundles and deploys the module after each save, and prints the outcome.
+//! Bundles and deploys the modules after each save, and prints the outcome.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::client_types::ClientTypes;
+use super::contracts::ContractFiles;
 use super::say;
 use super::watch::Watch;
 use crate::cli::modules::api::{Api, DeployFlags, Failure};
-use crate::cli::modules::bundle::{self, ModuleSource};
-use crate::cli::modules::report::{self, Deployment};
+use crate::cli::modules::bundle::{self, Bundle, BundleError, ModuleSource};
+use crate::cli::modules::report::{self, Deployments};
 use crate::cli::{output, refusal};
 
 /// How often a failed build is retried. The fix may be in an unwatched file: a new import, or a package being
@@ -19,32 +21,36 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, PartialEq, Eq)]
 enum Built {
     Nothing,
-    Text(String),
+    Sources(Vec<ModuleSource>),
     Error(String),
 }
 
 #[derive(Debug)]
 pub(super) struct Reloader {
-    file: PathBuf,
-    name: String,
+    /// Each module's file, by its name.
+    files: BTreeMap<String, PathBuf>,
+    /// The files that each module's last successful build has imported.
+    inputs: BTreeMap<String, Vec<PathBuf>>,
+    contracts: ContractFiles,
     types: Option<ClientTypes>,
     watch: Watch,
     last: Built,
-    /// The name and version of the module that this process deployed last.
-    active: Option<String>,
+    /// The name and version of each module that this process deployed last.
+    active: Vec<String>,
 }
 
 impl Reloader {
-    pub(super) fn new(file: PathBuf, name: String, types: Option<ClientTypes>) -> Self {
+    pub(super) fn new(files: BTreeMap<String, PathBuf>, types: Option<ClientTypes>) -> Self {
         let mut watch = Watch::default();
-        watch.set([file.clone()]);
+        watch.set(files.values().cloned());
         Self {
-            file,
-            name,
+            files,
+            inputs: BTreeMap::new(),
+            contracts: ContractFiles::default(),
             types,
             watch,
             last: Built::Nothing,
-            active: None,
+            active: Vec::new(),
         }
     }
 
@@ -54,37 +60,68 @@ impl Reloader {
         let mut timeout = Some(Duration::ZERO);
         loop {
             let saved_at = self.watch.wait(timeout);
-            if let Some(module) = self.build()
-                && self.deploy(url, &module, saved_at)
+            if let Some(modules) = self.build()
+                && self.deploy(url, &modules, saved_at)
                 && let Some(deployments) = &deployments
             {
                 // Ask for the client types to be regenerated. If the channel is full, such a request is
                 // already waiting.
                 deployments.try_send(()).ok();
             }
-            timeout = (!matches!(self.last, Built::Text(_))).then_some(RETRY_INTERVAL);
+            timeout = (!matches!(self.last, Built::Sources(_))).then_some(RETRY_INTERVAL);
         }
     }
 
-    /// Bundles the module. Returns `None` if that fails or the result is unchanged.
-    fn build(&mut self) -> Option<ModuleSource> {
-        match bundle::build(&self.file) {
-            Ok(bundle) => {
-                let inputs = bundle.inputs.iter().chain([&self.file]);
-                self.watch.set(inputs.cloned());
-                self.record(Built::Text(bundle.text.clone())).then(|| {
-                    bundle.warn();
-                    let (name, text) = (self.name.clone(), bundle.text);
-                    ModuleSource { name, text }
-                })
+    /// Bundles the modules. Returns `None` if that fails or the result is unchanged.
+    fn build(&mut self) -> Option<Vec<ModuleSource>> {
+        let mut bundles = self.bundle_all();
+        // A module may build only once another's contract is written, and so on.
+        for _ in 0..self.files.len() {
+            if self.files.len() == 1 || !self.write_contracts(&bundles) {
+                break;
             }
+            bundles = self.bundle_all();
+        }
+        let bundles: Vec<Bundle> = match bundles.into_iter().collect::<Result<_, _>>() {
+            Ok(bundles) => bundles,
             Err(error) => {
                 if self.record(Built::Error(error.to_string())) {
                     self.refuse(&error.to_string());
                 }
-                None
+                return None;
+            }
+        };
+        let named = self.files.keys().zip(&bundles);
+        let sources = Vec::from_iter(named.map(|(name, bundle)| source(name, bundle)));
+        self.record(Built::Sources(sources.clone())).then(|| {
+            bundles.iter().for_each(Bundle::warn);
+            sources
+        })
+    }
+
+    /// The results are in the order of `files`.
+    fn bundle_all(&mut self) -> Vec<Result<Bundle, BundleError>> {
+        let bundles = Vec::from_iter(self.files.values().map(|file| bundle::build(file)));
+        for (name, bundle) in self.files.keys().zip(&bundles) {
+            if let Ok(bundle) = bundle {
+                self.inputs.insert(name.clone(), bundle.inputs.clone());
             }
         }
+        let watched = self.inputs.values().flatten().chain(self.files.values());
+        self.watch.set(watched.cloned());
+        bundles
+    }
+
+    /// Returns whether a contract file has changed.
+    fn write_contracts(&mut self, bundles: &[Result<Bundle, BundleError>]) -> bool {
+        let inputs = BTreeSet::from_iter(self.inputs.values().flatten().cloned());
+        let mut has_changed = false;
+        for ((name, file), bundle) in self.files.iter().zip(bundles) {
+            if let Ok(bundle) = bundle {
+                has_changed |= self.contracts.update(&source(name, bundle), file, &inputs);
+            }
+        }
+        has_changed
     }
 
     /// Records a build's result, and returns whether it differs from the previous one.
@@ -92,24 +129,31 @@ impl Reloader {
         std::mem::replace(&mut self.last, built) != self.last
     }
 
-    /// Returns whether the node accepted the module.
-    fn deploy(&mut self, url: &str, module: &ModuleSource, saved_at: Instant) -> bool {
-        let answer = match Api(url).deploy(module, DeployFlags::default()) {
-            Ok(answer) => answer,
+    /// Returns whether the node accepted the modules.
+    fn deploy(&mut self, url: &str, modules: &[ModuleSource], saved_at: Instant) -> bool {
+        let (api, flags) = (Api(url), DeployFlags::default());
+        let answer = match modules {
+            [module] => api.deploy(module, flags).map(|it| Deployments::of_one(&it)),
+            _ => (api.deploy_all(modules, flags)).map(|it| serde_json::from_slice(&it)),
+        };
+        match answer {
+            Ok(Ok(deployments)) => {
+                let (titles, elapsed_ms) = (deployments.titles(), saved_at.elapsed().as_millis());
+                deployments.warn();
+                for title in titles
+                    .iter()
+                    .filter(|it| modules.len() == 1 || !self.active.contains(it))
+                {
+                    say(&format!("{title} is active (took {elapsed_ms} ms)"));
+                }
+                self.active = titles;
+            }
+            Ok(Err(error)) => {
+                output::message(&format_args!("failed to read the node's answer: {error}"));
+            }
             Err(failure) => {
                 self.explain(&failure);
                 return false;
-            }
-        };
-        match serde_json::from_slice::<Deployment>(&answer) {
-            Ok(deployment) => {
-                let (title, elapsed_ms) = (deployment.title(), saved_at.elapsed().as_millis());
-                deployment.warn();
-                say(&format!("{title} is active (took {elapsed_ms} ms)"));
-                self.active = Some(title);
-            }
-            Err(error) => {
-                output::message(&format_args!("failed to read the node's answer: {error}"));
             }
         }
         true
@@ -130,10 +174,18 @@ impl Reloader {
     }
 
     fn refuse(&self, text: &str) {
-        let kept = match &self.active {
-            Some(title) => format!("{title} stays active"),
-            None => "Nothing was deployed".to_owned(),
+        let kept = match self.active.as_slice() {
+            [] => "Nothing was deployed".to_owned(),
+            [title] => format!("{title} stays active"),
+            titles => format!("{} stay active", titles.join(" and ")),
         };
         output::message(&format_args!("{text}\n{kept}; waiting for the next save."));
+    }
+}
+
+fn source(name: &str, bundle: &Bundle) -> ModuleSource {
+    ModuleSource {
+        name: name.to_owned(),
+        text: bundle.text.clone(),
     }
 }

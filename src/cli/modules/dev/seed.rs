@@ -12,7 +12,6 @@ use phalanx_modules::offline::{OfflineModules, OfflineTypes};
 use super::data::{self, DATA_DIR};
 use super::printer::say;
 use crate::cli::backup::{code, import, offline};
-use crate::cli::modules::ModuleFile;
 use crate::cli::output;
 use crate::node::NodeBuilder;
 
@@ -25,10 +24,10 @@ pub(super) struct Seed {
 }
 
 impl Seed {
-    /// Opens the file and loads the module. Returns `None` if the directory keeps its data.
+    /// Opens the file and loads the modules. Returns `None` if the directory keeps its data.
     pub(super) fn open(
         path: &Path,
-        module: &ModuleFile,
+        files: &[(Option<&str>, &Path)],
         node: &NodeBuilder,
         limits: &ModuleSettings,
         is_reset: bool,
@@ -45,8 +44,7 @@ impl Seed {
         let mut reader = NodeBuilder::default();
         reader.types.clone_from(&node.types);
         reader.engines.host.clone_from(&node.engines.host);
-        let files = [(module.name.as_deref(), module.file.as_path())];
-        let (types, modules) = code::load_named(reader, limits, None, &files, &BTreeSet::new())?;
+        let (types, modules) = code::load_named(reader, limits, None, files, &BTreeSet::new())?;
         Ok(Some(Self {
             path: path.to_owned(),
             file,

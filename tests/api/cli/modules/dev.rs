@@ -318,3 +318,38 @@ fn after_a_sleep_timers_fire_and_events_have_the_new_time() {
     assert!(!dev.printed().contains("clock"), "{}", dev.printed());
     dev.stop();
 }
+
+#[test]
+fn several_files_get_their_contracts_and_an_importer_then_runs_alone() {
+    const PORCH: &str = "import { doors } from './doors.contract.js';
+        const Greeted = (_data, {id}, rows) => rows.put({id});
+        const visits = {key: 'id', columns: {id: 'text'}, on: {door: {Greeted}}};
+        export default {api: 3, views: {visits}, imports: [doors]};";
+    let Some(project) = Project::with_packages("phalanx dev with several files") else {
+        return;
+    };
+    let doors = greeter("'hello'").replace("api: 3,", "api: 3, exports: 'all',");
+    project.write("doors.js", &doors);
+    project.write("porch.ts", PORCH);
+    let visits = |dev: &Dev, wanted: serde_json::Value| {
+        wait::until("the view has its rows", TIMEOUT, || {
+            (dev.send(&Request::get("/v1/views/visits")).json()["rows"] == wanted).then_some(())
+        });
+    };
+    let mut dev = Dev::start(&project, "porch.ts doors.js");
+    dev.says("porch version 1 is active");
+    send(dev.address, "Greet", "{}");
+    visits(&dev, serde_json::json!([{"id": "front"}]));
+
+    let knock = "commands: {Knock: {decide: () => []}, ";
+    project.write("doors.js", doors.replace("commands: {", knock));
+    dev.says("porch version 2 is active");
+    let contract = fs::read_to_string(project.path("doors.contract.ts")).unwrap();
+    assert!(contract.contains("Knock"), "{contract}");
+    dev.stop();
+
+    fs::remove_file(project.path("doors.js")).unwrap();
+    let mut alone = Dev::start(&project, "porch.ts --reset");
+    alone.says("porch version 1 is active");
+    visits(&alone, serde_json::json!([]));
+}

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{assert_refused, wait_for_total, without_sample};
-use crate::modules::{Modules as _, activate, activate_with_loss, each, post, put, serving, tally};
+use crate::modules::{Modules as _, activate, activate_with_loss, post, put, serving, tally};
 
 /// `Added` has an optional field that only the view reads.
 const DISCOUNT: &str = "for (const it of [t.commands.Add, t.events.Added]) it.schema.properties.discount = integer;
@@ -46,12 +46,16 @@ fn a_field_of_a_state_stays_while_another_module_reads_it() {
     let course = |field: &str| {
         tally(
             "course",
-            &format!("t.events.Added.evolve = (it, data) => ({{...it, {field}: data.amount}});"),
+            &format!(
+                "t.events.Added.evolve = (it, data) => ({{...it, {field}: data.amount}});
+                m.exports = {{aggregates: {{course: {{state: ['total', '{field}']}}}}}};"
+            ),
         )
     };
     let school = |field: &str| {
         format!(
-            "export default {{api: 3, transactions: {{Enrol: {{
+            "const state = {{module: 'course', kind: 'state', subject: 'course', fields: ['total', '{field}'], forms: [{{schema: {{}}}}]}};
+            export default {{api: 3, imports: [state], transactions: {{Enrol: {{
           rejections: {{full: {{}}}},
           participants: () => [{{type: 'course', id: 'a'}}],
           decide: ([it]) => it.total >= it.{field} ? {{rejection: 'full'}} : [],
@@ -62,17 +66,8 @@ fn a_field_of_a_state_stays_while_another_module_reads_it() {
     site.deploy("school", &school("seats"));
     site.add("course/a", 1);
     let renamed = course("capacity");
-    assert_refused(
-        &site,
-        &put("course?refold=true", &*renamed),
-        "in-use",
-        "`/seats`",
-    );
-    let accepted = site.deploy("course?refold=true&accept_loss=true&dry_run=true", &renamed);
-    assert_eq!(
-        each(&accepted["plan"]["modules"], "name"),
-        json!(["school"])
-    );
+    let alone = put("course?refold=true&accept_loss=true", &*renamed);
+    assert_refused(&site, &alone, "in-use", "the field `seats`");
     let both = json!({"modules": {"course": renamed, "school": school("capacity")}});
     site.ok(&post("/v1/modules?refold=true", both));
 }

@@ -127,28 +127,6 @@ fn a_plan_counts_the_events_of_a_rebuild_and_says_where_old_rows_stop() {
 }
 
 #[test]
-fn a_plan_names_the_modules_that_send_a_changed_transaction() {
-    let site = serving(&[]);
-    let pay = "m.transactions = {Pay: {participants: () => [{type: 'tally', id: 'a'}], decide: () => []}};";
-    site.deploy("tally", &tally("tally", pay));
-    let sends = "t.events.Added.effects = () => [{transaction: 'Pay'}];";
-    site.deploy("shop", &tally("shop", sends));
-    site.deploy(
-        "other",
-        &tally("other", "t.commands['Pay'] = {decide: () => []};"),
-    );
-    let stricter = format!("{pay} m.transactions.Pay.schema = object({{fee: integer}});");
-    let tried = site.deploy("tally?dry_run=true", &tally("tally", &stricter));
-    assert_eq!(each(&tried["plan"]["modules"], "name"), json!(["shop"]));
-    let warnings = tried["warnings"].to_string();
-    assert!(
-        warnings.contains("`shop` appears to send the transaction `Pay`"),
-        "{warnings}"
-    );
-    assert!(!warnings.contains("this version removes"), "{warnings}");
-}
-
-#[test]
 fn refold_rebuilds_the_views_that_its_refusal_has_named() {
     let site = serving(&[]);
     let views = "m.aggregates.other = {...t, events: {...t.events, Added: {...t.events.Added, evolve: it => it}}};

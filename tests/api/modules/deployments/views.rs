@@ -1,6 +1,7 @@
 //! Views reflect code changes even without a new `version`.
 
 use harness::backup::Ran;
+use harness::contracts::reading;
 use harness::temp_dir;
 use serde_json::{Value, json};
 
@@ -42,14 +43,15 @@ fn a_deployment_warns_of_a_view_that_fails_on_stored_events() {
         let view = format!(
             "{{from: 'tally', key: 'id', columns: {{id: 'text', total: 'integer'}}, {more}}}"
         );
-        format!("export default {{api: 3, views: {{states: {view}}}}};")
+        let source = format!("export default {{api: 3, views: {{states: {view}}}}};");
+        reading(&source, "tally")
     };
     assert_eq!(site.deploy("reader", &states(""))["warnings"], json!([]));
 
     let wrong_type = states("row: (state, {id}) => ({id, total: 'many'})");
     let typo =
         "view.on.tally.Added = (data, {id}, rows) => rows.put({id, total: data.amout.cents});";
-    let new_view = READER.replace("data.amount", "data.amout.cents");
+    let new_view = reading(&READER.replace("data.amount", "data.amout.cents"), "tally");
     for (target, source, view) in [
         ("reader?dry_run=true", wrong_type, "`states`"),
         ("reader?dry_run=true", new_view, "`sums`"),
@@ -92,7 +94,7 @@ fn an_upcaster_that_corrects_one_event_reaches_the_state_and_every_modules_views
         repeat(&site, "tally/a", 5, 20);
         site.add("tally/a", 100_000);
         site.deploy("tally", &before);
-        site.deploy("reader", READER);
+        site.deploy("reader", &reading(READER, "tally"));
         for (source, total) in [(before, 100_100), (after, 1199)] {
             site.deploy("tally", &source);
             assert_eq!(site.state("tally/a")["total"], total);
@@ -108,7 +110,7 @@ fn a_changed_helper_rebuilds_only_the_scoped_views_that_it_affects() {
     let site = without_sample();
     let scoped = |edit: &str| with_helpers("tally", &format!("view.scope = 'aggregate'; {edit}"));
     site.deploy("tally", &scoped(""));
-    site.deploy("reader", READER);
+    site.deploy("reader", &reading(READER, "tally"));
     repeat(&site, "tally/a", 1, 300);
     let reply = site.add("tally/a", 10);
     for row in ["tally_totals/a", "states/a", "sums/a"] {
@@ -146,7 +148,7 @@ fn a_helper_that_matters_only_for_a_total_over_all_shards_rebuilds_it() {
 #[test]
 fn a_helper_that_matters_only_for_a_join_of_two_types_rebuilds_it() {
     let joining = |label: &str| {
-        format!(
+        let source = format!(
             "const label = name => {label};
             export default {{api: 3, views: {{labels: {{key: 'id', columns: {{id: 'text', name: 'text'}}, keepsErased: true, on: {{
               person: {{Named: ({{name}}, {{id}}, rows) => rows.put({{id, name}})}},
@@ -155,7 +157,8 @@ fn a_helper_that_matters_only_for_a_join_of_two_types_rebuilds_it() {
                 if (known) rows.put({{id, name: label(known.name)}});
               }}}},
             }}}}}}}};"
-        )
+        );
+        reading(&source, "bills")
     };
     let site = Fixture::new();
     site.deploy("bills", &bills(""));
@@ -254,7 +257,7 @@ fn kept_rows_are_marked_until_the_next_rebuild() {
 fn a_view_of_a_state_keeps_no_rows() {
     let site = serving(&[]);
     site.deploy("tally", &with_helpers("tally", ""));
-    site.deploy("reader", READER);
+    site.deploy("reader", &reading(READER, "tally"));
     site.row("states/a", &site.add("tally/a", 5));
     let hundredfold = with_helpers("tally", "weigh = it => it * 100;");
     site.deploy("tally?refold=true&keep_rows=true", &hundredfold);

@@ -52,4 +52,5 @@ export default {
       on: { bill: { Charged: (data, meta, rows) => rows.put({ id: data.person, bill: meta.id }) } },
     },
   },
+  exports: "all",
 };

@@ -1,4 +1,4 @@
-// A transaction that sends one command to each of several scripts, and an inbox that sends what its requests list.
+// More of `script.js`: a transaction that sends one command to each of several scripts, and an inbox that sends what its requests list.
 
 export default {
   api: 3,

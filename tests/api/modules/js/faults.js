@@ -74,6 +74,7 @@ const effects = {
 };
 
 const sized = { type: "object", properties: { size: { type: "integer" } } };
+const deposit = { type: "object", properties: { amount_cents: { type: "integer", format: "int64" } }, required: ["amount_cents"], additionalProperties: false };
 const commands = {};
 const events = {
   Counted: { evolve: (state) => ({ count: state.count + 1, log: [...state.log, "counted"], dropped: undefined }) },
@@ -90,4 +91,6 @@ export default {
   aggregates: {
     faulty: { initial: { count: 0, log: [] }, justifications: { operator: 1_000_000 }, rejections: { "too-big": sized }, commands, events },
   },
+  claims: ["names"],
+  imports: [{ module: "rust", kind: "command", subject: "account", member: "Deposit", forms: [{ schema: deposit }] }],
 };

@@ -31,4 +31,8 @@ export default {
       row: ({ total }, { sequence }) => (total === 0 ? null : { due: total, charges: sequence }),
     },
   },
+  imports: [
+    { module: "bills", kind: "event", subject: "bill", member: "Charged", forms: [1, 2].map((version) => ({ version, schema: {} })) },
+    { module: "bills", kind: "state", subject: "bill", forms: [{ schema: {} }] },
+  ],
 };

@@ -78,4 +78,11 @@ export default {
       onErased: { script: (meta) => ({ type: "script.erased", data: { script: meta.id } }) },
     },
   },
+  imports: [
+    { module: "script", kind: "event", subject: "script", member: "Stored", forms: [{ version: 1, schema: {} }] },
+    { module: "script", kind: "event", subject: "script", member: "Noted", forms: [{ version: 1, schema: {} }] },
+    { module: "script", kind: "state", subject: "script", forms: [{ schema: {} }] },
+    { module: "rust", kind: "event", subject: "account", member: "MoneyDeposited", forms: [{ version: 2, schema: {} }] },
+    { module: "rust", kind: "state", subject: "account", forms: [{ schema: {} }] },
+  ],
 };

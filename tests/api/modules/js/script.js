@@ -37,4 +37,6 @@ export default {
       erase: (state) => state.onErase,
     },
   },
+  claims: ["names"],
+  exports: "all",
 };

@@ -36,4 +36,5 @@ export default {
       on: { tally: { Added: (data) => ({ type: "added", data: { amount: data.amount } }) } },
     },
   },
+  exports: "all",
 };

@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use harness::client;
+use harness::contracts::{with_account, with_rust_contract};
 use harness::http::Request;
 use harness::inbox::amounts;
 use harness::standby::Site;
@@ -38,7 +39,10 @@ fn read_by(bus: &Bus, module: &str, inbox: &str) -> Site {
     for account in ["a", "a-200", "a-201"] {
         site.ok(&client::open(account));
     }
-    site.deploy(module);
+    match module.contains("rust.contract") {
+        true => site.deploy_as_is(&with_rust_contract(module, site.address())),
+        false => site.deploy(module),
+    }
     site.wait_caught_up();
     site
 }
@@ -196,7 +200,7 @@ fn a_deployment_is_refused_for_an_inbox_that_loses_decode() {
     let site = configured(1, 1, "").serving();
     site.deploy(&MODULE.replace("plain: {", "plain: { decode: () => undefined,"));
     let request = Request::new("PUT", "/v1/modules/bank").header("Content-Type", "text/javascript");
-    let answer = site.any_node().send(&request.body(MODULE));
+    let answer = site.any_node().send(&request.body(with_account(MODULE)));
     assert_eq!(answer.status, 409, "{}", answer.text());
     let reason = "the inbox `plain` loses its `decode`";
     assert!(answer.text().contains(reason), "{}", answer.text());

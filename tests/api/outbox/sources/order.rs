@@ -2,6 +2,7 @@
 
 use harness::cases::assert_problem;
 use harness::client;
+use harness::contracts::with_account;
 use harness::http::Request;
 use harness::standby::Site;
 use serde_json::{Value, json};
@@ -136,7 +137,7 @@ fn an_early_message_is_retried_between_a_new_event_and_the_next_message() {
     };
     let mut site = reading(&(bus.source("plain") + "retry_for_s = 1\n"));
     let deploy = Request::new("PUT", "/v1/modules/bank?accept_loss=true");
-    let code = MODULE.replace("return [deposit(", OTHER_COMMANDS);
+    let code = with_account(&MODULE.replace("return [deposit(", OTHER_COMMANDS));
     site.ok(&deploy
         .header("Content-Type", "text/javascript")
         .body(&*code));

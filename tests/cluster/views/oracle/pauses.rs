@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use harness::cluster::SOON;
 use harness::http::Request;
-use harness::{views, wait};
+use harness::{contracts, views, wait};
 use rand::RngExt as _;
 use serde_json::Value;
 
@@ -77,6 +77,7 @@ impl Run {
                 "export default {{api: 3, views: {{{PEOPLE}: {{from: 'bill', key: 'id', {store}
                    columns: {{id: 'text', person: {{type: 'text', hidden: {is_hidden}}}}}}}}}}};"
             );
+            let source = contracts::reading(&source, "bills");
             run.cluster.store_at(1, &put_source("people", source));
         };
         deploy(self, false);

@@ -7,7 +7,8 @@ use crate::format::calls;
 use crate::format::effects::{Action, Delivery, StoredEffect, cron, rejections};
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::variant::brief;
-use crate::modules::check_targets;
+use crate::modules::contracts::Contracts;
+use crate::modules::{Code, check_targets};
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::{Decider, Declared};
 
@@ -27,7 +28,8 @@ pub(super) fn checked_effects(
             // If the module failed while declaring its effects, that is already logged. Log only the failures of
             // the checks below.
             let has_returned = effects.is_ok();
-            let list = effects.and_then(|list| deliverable(term, list, limit));
+            let maker = rules.module_code().map(|code| (code, &**types.contracts()));
+            let list = effects.and_then(|list| deliverable(term, maker, list, limit));
             // A deployment may have replaced the target's code since the decision.
             let checked = check_targets(types, rules.module_code(), source, list, |index, kind| {
                 known_valid.contains(&index)
@@ -41,7 +43,9 @@ pub(super) fn checked_effects(
         }
         // Skip `deliverable` for scheduled commands: the node that accepted the schedule knew the target's
         // type, but this node may not know it yet.
-        Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list, limit),
+        Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => {
+            deliverable(term, None, list, limit)
+        }
         effects => effects,
     };
     let mut effects = effects.map_err(|(index, error)| {
@@ -66,8 +70,10 @@ pub(super) fn checked_effects(
 
 /// Checks that there are at most `limit` effects and that their target types and calls are registered, and
 /// picks the target of each effect that runs a transaction. An error has the index of the effect's event.
+/// `maker` is the module that has declared them, with the exports that it can import.
 fn deliverable(
     term: &ShardTerm,
+    maker: Option<(&Code, &Contracts)>,
     mut effects: Vec<StoredEffect>,
     limit: usize,
 ) -> Result<Vec<StoredEffect>, (u32, EffectError)> {
@@ -80,6 +86,18 @@ fn deliverable(
         let Action::Deliver(delivery) = action else {
             continue;
         };
+        if let Some((code, contracts)) = maker {
+            let (kind, command) = (delivery.target.aggregate_type(), &delivery.command);
+            let checked = code.check_sent(contracts, kind, command);
+            checked.map_err(|error| (*event, EffectError::Module(error.to_string())))?;
+            if code.sends_by_contract(contracts, kind, command) {
+                // If the owner is absent or refuses the body, the sender stays the home, and the delivery fails.
+                if let Err(error @ EffectError::Unavailable(_)) = choose_home(term, delivery) {
+                    return Err((*event, error));
+                }
+                continue;
+            }
+        }
         choose_home(term, delivery).map_err(|error| (*event, error))?;
         if let Some(name) = delivery.call_name()
             && services.types().is_some_and(|t| t.call(name).is_none())

@@ -51,6 +51,9 @@ pub struct EndpointSettings {
     /// The certificates to trust, in place of the system's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
+    /// The modules that may call it. Without it, a module begins to only by a deployment with `deploy:*`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub modules: Vec<String>,
 }
 
 impl EndpointSettings {
@@ -63,6 +66,7 @@ impl EndpointSettings {
             headers_file,
             proxy,
             ca_file,
+            ..
         } = self.clone();
         super::sinks::SinkSettings {
             url,

@@ -20,6 +20,9 @@ pub struct InboxSettings {
     pub secret_files: Vec<PathBuf>,
     /// The codes of rejections that are not final: nothing is stored, and the sender gets 503.
     pub retryable: Vec<String>,
+    /// The modules that may define the inbox. Without it, a module begins to only by a deployment with `deploy:*`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub modules: Vec<String>,
 }
 
 /// How the sender of a webhook signs it. Each is an HMAC-SHA256.

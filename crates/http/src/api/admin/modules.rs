@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::variant::as_utf8;
+use phalanx_actors::modules::contracts::Item;
 use phalanx_actors::request::Failure;
 use phalanx_auth::Need;
 use phalanx_cluster::unique::{self, UniqueStatus};
@@ -45,9 +46,9 @@ const OPTIONS: [(&str, &str); 4] = [
     ),
     (
         "accept_loss",
-        "Allows removing a field or a value that is present in stored events or pending commands, or a field that another \
-         module reads. Also allows a version that removes a protection, whose `present` fails on stored states, or whose \
-         `unique` function loses all values.",
+        "Allows removing a field or a value that is present in stored events or pending commands. Also allows a version \
+         that removes a protection or an import that the active one has used, whose `present` fails on stored states, or \
+         whose `unique` function loses all values.",
     ),
     (
         "keep_rows",
@@ -154,6 +155,15 @@ struct ActiveModule {
     calls: Vec<String>,
     views: Vec<String>,
     publications: Vec<String>,
+    /// What other modules may import, as paths in its contract.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    exports: Vec<String>,
+    /// What it imports, as paths in the owners' contracts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    imports: Vec<String>,
+    /// Whether a release up to 0.6.0 has stored this version. It then reaches everything, and exports all that it has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    unbounded: bool,
     /// All stored versions.
     versions: Vec<u64>,
     /// When each version became active, oldest first. It stayed so until the next. Omitted when listing modules.
@@ -209,11 +219,9 @@ impl RequestBody for Activate {
 }
 
 fn describe(installed: &Installed, name: &str) -> Option<ActiveModule> {
-    let (entry, manifest) = (
-        installed.index.modules.get(name)?,
-        installed.module(name)?.manifest(),
-    );
-    let version = entry.active()?;
+    let (entry, module) = (installed.index.modules.get(name)?, installed.module(name)?);
+    let (version, manifest) = (entry.active()?, module.manifest());
+    let path = |item: &Item| item.part().path_in(&item.module);
     Some(ActiveModule {
         name: name.to_owned(),
         version: entry.active_number(),
@@ -243,6 +251,9 @@ fn describe(installed: &Installed, name: &str) -> Option<ActiveModule> {
             .iter()
             .map(|it| it.reader.name.clone())
             .collect(),
+        exports: module.exports().iter().map(path).collect(),
+        imports: manifest.imports.iter().map(path).collect(),
+        unbounded: manifest.is_unbounded(),
         versions: (1..=entry.latest_number()).collect(),
         activations: Vec::new(),
         check: None,
@@ -414,10 +425,19 @@ async fn run(
         }
     }
     let principal = caller(parts).map(|it| it.principal().to_owned());
+    let permitted = caller(parts).filter(|it| !it.may_deploy_all()).map(|it| {
+        let installed = modules.installed();
+        let names = installed.index.modules.keys();
+        names
+            .filter(|name| it.may(Need::Deploy(name)))
+            .cloned()
+            .collect()
+    });
     let deployment = Deployment {
         candidates,
         options,
         principal,
+        permitted,
         claims: claims::sources(app),
         authenticator: app.callers.authenticator.clone(),
     };
@@ -430,6 +450,7 @@ fn refusal(error: DeployError) -> Problem {
     match error {
         DeployError::Unknown(_) => Problem::new(Code::UnknownModule, detail),
         DeployError::Invalid(_) => Problem::new(Code::ModuleInvalid, detail),
+        DeployError::Forbidden(_) => Problem::new(Code::Forbidden, detail),
         DeployError::Incompatible(reasons, plan) => {
             let problem =
                 Problem::new(Code::ModuleIncompatible, detail).with("reasons", json!(reasons));
@@ -448,7 +469,7 @@ pub(super) fn find(app: &App) -> Result<&Arc<Modules>, Problem> {
     app.modules.as_ref().ok_or_else(missing)
 }
 
-async fn newest(app: &App) -> Result<Arc<Installed>, Problem> {
+pub(super) async fn newest(app: &App) -> Result<Arc<Installed>, Problem> {
     Ok(Box::pin(find(app)?.newest(app.limits.answer_within())).await?)
 }
 

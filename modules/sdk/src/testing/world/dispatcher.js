@@ -2,7 +2,7 @@
 
 import { ContractError } from "../../../runtime/json.js";
 import { transactionIn } from "../../../runtime/sends.js";
-import { violation } from "../module.js";
+import { violation } from "../json-schema.js";
 import { ERASED, nameOf } from "./journal.js";
 import { CROSS_PARTITION } from "./transactions.js";
 
@@ -21,16 +21,19 @@ export class Dispatcher {
    * @type {Map<string, string>}
    */
   #claims = new Map();
+  #modules;
   #journal;
   #endpoints;
   #transactions;
 
   /**
+   * @param {import("./modules.js").Modules} modules
    * @param {import("./journal.js").Journal} journal
    * @param {import("./endpoints.js").Endpoints} endpoints
    * @param {import("./transactions.js").Transactions} transactions
    */
-  constructor(journal, endpoints, transactions) {
+  constructor(modules, journal, endpoints, transactions) {
+    this.#modules = modules;
     this.#journal = journal;
     this.#endpoints = endpoints;
     this.#transactions = transactions;
@@ -73,6 +76,8 @@ export class Dispatcher {
     const name = transactionIn(command);
     if (name !== undefined) return outcomeOf(name, this.#transactions.run(name, JSON.parse(command.body), cause, true, timer && source));
     if (send || timer) return this.#send(send ?? { ...source, command }, cause);
+    const part = call ? { kind: "call", subject: call.name } : { kind: "erase", subject: erase?.type };
+    if (this.#modules.isAbsent(part)) return this.#modules.answers.deliver(part, call ? { body: JSON.parse(call.body) } : { id: erase.id, body: {} });
     if (call) return this.#endpoints.call(call.name, call.body, cause.now);
     if (erase || eraseAt) return { rejection: this.#journal.erase(erase ?? source, cause).rejection?.code };
     const { namespace, value } = claim ?? release;

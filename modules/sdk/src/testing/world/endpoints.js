@@ -2,7 +2,7 @@
 
 import { buildRequest, isRetried, readResponse } from "../../../runtime/calls.js";
 import { ContractError, fields } from "../../../runtime/json.js";
-import { violation } from "../module.js";
+import { violation } from "../json-schema.js";
 
 /** @typedef {import("../../../types/world.js").EndpointRequest} Request */
 /** @typedef {(request: Request) => unknown} Handler */

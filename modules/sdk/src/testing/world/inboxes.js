@@ -7,7 +7,8 @@ import { ContractError, isPlain } from "../../../runtime/json.js";
 import { transactionIn } from "../../../runtime/sends.js";
 import { VALUE_TAKEN } from "../../../runtime/unique.js";
 import { rejected } from "../answer.js";
-import { violation } from "../module.js";
+import { partOf } from "../boundary.js";
+import { violation } from "../json-schema.js";
 import { lowerCase } from "./endpoints.js";
 import { ERASED, nameOf } from "./journal.js";
 import { completeRecord, textHeaders } from "./records.js";
@@ -65,8 +66,7 @@ export class Inboxes {
     const visible = Object.entries(lowerCase(event ? {} : headers)).filter(([header]) => !CREDENTIALS.test(header));
     const mapped = module.run((runner) => receive(runner, name, text, Object.fromEntries(visible)));
     if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
-    this.#modules.checkMade(module, mapped.commands);
-    for (const sent of mapped.commands) this.#check(name, sent, module.isCurrent);
+    for (const sent of mapped.commands) this.#check(name, sent, module);
     if (mapped.id !== null && mapped.commands.length > 0 && cause.principal === `inbox:${name}`) {
       const signed = JSON.stringify([name, text, mapped.commands.map((it) => [it.type, it.command.name])]);
       const first = this.#signed.get(signed) ?? mapped.id;
@@ -93,8 +93,7 @@ export class Inboxes {
     const mapped = module.run((runner) => consume(runner, name, record, visible, defaultId));
     if ("ignored" in mapped) return { events: [] };
     if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
-    this.#modules.checkMade(module, mapped.commands);
-    for (const sent of mapped.commands) this.#check(name, sent, module.isCurrent);
+    for (const sent of mapped.commands) this.#check(name, sent, module);
     return this.#apply(name, { id: mapped.id ?? defaultId, commands: mapped.commands, data: [record.key, record.value, record.headers] }, mapped.attributes, cause);
   }
 
@@ -127,16 +126,19 @@ export class Inboxes {
   /**
    * @param {string} inbox
    * @param {InboxSend} sent
-   * @param {boolean} isCurrent Whether the inbox's module is new source.
+   * @param {import("../module.js").LoadedModule} sender The inbox's module.
    */
-  #check(inbox, { type, command, retryable }, isCurrent) {
-    const transaction = transactionIn(command);
-    if (isCurrent && retryable === null && (transaction !== undefined || this.#rejectionsOf(type).length > 0)) {
+  #check(inbox, sent, sender) {
+    sender.boundary.checkSent(sent);
+    const { type, command, retryable } = sent;
+    const [transaction, imported] = [transactionIn(command), sender.boundary.imported(partOf(sent))];
+    const mayBeRejected = transaction !== undefined || (imported ? imported.rejections !== undefined : this.#rejectionsOf(type).length > 0);
+    if (sender.isCurrent && retryable === null && mayBeRejected) {
       throw new ContractError(
         `\`${transaction ?? command.name}\` can be rejected, so it needs \`retryable\`: list the rejections that only mean "too early", or give [] if all are final (in \`map\` of the inbox ${inbox})`,
       );
     }
-    if (transaction !== undefined) return;
+    if (transaction !== undefined || imported) return;
     const module = this.#modules.owner("aggregates", type);
     const mismatch = module.mismatch(module.aggregate(type), "commands", command.name, JSON.parse(command.body));
     if (mismatch) throw new ContractError(`\`${command.name}\` for ${type} ${violation(mismatch)} (in \`map\` of the inbox ${inbox})`);
@@ -147,6 +149,7 @@ export class Inboxes {
    * @returns {string[]}
    */
   #rejectionsOf(type) {
+    if (this.#modules.isAbsent({ kind: "aggregate", subject: type })) return [];
     const { rejections, unique } = this.#modules.described("aggregates", type);
     return [...rejections.map((/** @type {{name: string}} */ it) => it.name), ...(unique?.length ? [VALUE_TAKEN] : [])];
   }

@@ -1,9 +1,9 @@
 // The aggregates of a test `World`, and all of their events in commit order.
 
 import { ContractError } from "../../../runtime/json.js";
-import { deliveredBy } from "../../../runtime/made.js";
 import { VALUE_TAKEN } from "../../../runtime/unique.js";
 import { rejected } from "../answer.js";
+import { partOf } from "../boundary.js";
 import { decide, erase } from "../decide.js";
 import { ID } from "../effects.js";
 import { UniqueValues } from "./unique.js";
@@ -49,7 +49,8 @@ export class Journal {
    */
   stream({ type, id }) {
     if (typeof id !== "string" || !ID.test(id)) throw new ContractError(`${JSON.stringify(id)} is not a valid id`);
-    return this.#streams.get(nameOf({ type, id })) ?? { type, id, sequence: 0, state: this.#module(type).initial(type) };
+    const initial = () => (this.#modules.isAbsent({ kind: "aggregate", subject: type }) ? undefined : this.#module(type).initial(type));
+    return this.#streams.get(nameOf({ type, id })) ?? { type, id, sequence: 0, state: initial() };
   }
 
   /** @param {Target} target */
@@ -79,11 +80,15 @@ export class Journal {
     const decisions = [];
     for (const sent of commands) {
       if (this.isErased(sent)) return ERASED;
+      if (this.#modules.isAbsent(partOf(sent))) {
+        const { rejection } = this.#modules.answers.deliver(partOf(sent), { id: sent.id, body: JSON.parse(sent.command.body) });
+        if (rejection === undefined) continue;
+        return rejected(rejection, rejection);
+      }
       const before = decisions.findLast(({ after }) => nameOf(after) === nameOf(sent))?.after ?? this.stream(sent);
       const module = this.#module(sent.type);
       const decision = decide(module, before, sent.command.name, JSON.parse(sent.command.body), { ...this.causeFor(module, cause), ...this.random }, trims);
       if (!decision.reply.events) return decision.reply;
-      this.#checkEffects(sent.type, decision.reply.effects);
       decisions.push(decision);
     }
     const unique = this.unique.take(decisions);
@@ -104,7 +109,6 @@ export class Journal {
     const own = this.causeFor(module, cause);
     const reply = module.aggregate(target.type).isErasable ? erase(module, stream, own) : { refusal: "the type has no `erase`" };
     if ("refusal" in reply) return rejected("erasure-refused", reply.refusal);
-    this.#checkEffects(target.type, reply.effects);
     this.#streams.delete(nameOf(target));
     this.#erased.add(nameOf(target));
     this.unique.release(target);
@@ -115,11 +119,18 @@ export class Journal {
   }
 
   /**
-   * @param {string} source
-   * @param {import("../effects.js").Effects} effects
+   * Records what an absent owner has stored.
+   * @param {Target} target
+   * @param {import("../answer.js").Event | null} stored Null for an erasure.
+   * @param {unknown} state The state after it, if it changes.
+   * @param {Cause} cause
    */
-  #checkEffects(source, effects) {
-    this.#modules.checkMade(this.#module(source), effects.flatMap(({ action }) => deliveredBy(action, source) ?? []));
+  feed(target, stored, state, cause) {
+    const before = this.stream(target);
+    const after = { ...before, sequence: before.sequence + 1, state: state ?? before.state };
+    this.#streams.set(nameOf(target), after);
+    if (!stored) this.#erased.add(nameOf(target));
+    this.#record(after, stored, cause);
   }
 
   /**

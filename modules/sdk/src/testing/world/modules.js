@@ -1,12 +1,14 @@
 // The modules of a test `World`, with the checks that a node runs in Rust when a module is deployed.
 
 import { ContractError } from "../../../runtime/json.js";
-import { checkMade } from "../../../runtime/made.js";
 import { checkErasure } from "../../../runtime/manifest.js";
+import { groupOf, pathOf } from "../boundary.js";
 import { LoadedModule } from "../module.js";
 import { Table, checkLinks } from "../table.js";
+import { Answers } from "./answers.js";
 
 /** @typedef {import("../module.js").Group} Group */
+/** @typedef {import("../boundary.js").Part} Part */
 
 /** @type {Group[]} */
 const GROUPS = ["aggregates", "views", "publications", "calls", "inboxes", "transactions"];
@@ -14,6 +16,7 @@ const GROUPS = ["aggregates", "views", "publications", "calls", "inboxes", "tran
 const PROBLEM_FIELDS = ["type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection"];
 
 export class Modules {
+  answers = new Answers();
   #loaded;
 
   /** @param {Record<string, any>[]} definitions */
@@ -25,7 +28,8 @@ export class Modules {
     }
     for (const type of this.all("aggregates")) checkRejections(type, PROBLEM_FIELDS);
     for (const transaction of this.all("transactions")) checkRejections(transaction, [...PROBLEM_FIELDS, "index"]);
-    for (const reader of [...this.all("views"), ...this.all("publications")]) {
+    for (const item of this.#loaded.flatMap((module) => module.boundary.imports)) this.#checkExport(item);
+    for (const reader of this.#loaded.filter((it) => !it.isCurrent).flatMap((it) => [...it.all("views"), ...it.all("publications")])) {
       for (const { name, events } of reader.sources) {
         if (this.has(name)) for (const event of events) this.owner("aggregates", name).part(this.described("aggregates", name), "events", event);
       }
@@ -37,21 +41,22 @@ export class Modules {
     }
   }
 
+  /** @param {import("../boundary.js").Item} item */
+  #checkExport(item) {
+    const owner = this.#loaded.find((module) => module.boundary.owns(item));
+    if (!owner || item.isOptional) return;
+    const exported = owner.boundary.exported(item);
+    const withholds = exported?.fields && !item.fields?.every((it) => exported.fields?.includes(it));
+    if (!exported || withholds) throw new ContractError(`a module imports more of \`${item.module}.${pathOf(item)}\` than its owner exports`);
+  }
+
   /**
-   * Throws if a body that one module has made for another has a field which that one would drop.
-   * @param {LoadedModule} maker
-   * @param {import("../../../runtime/made.js").Made[]} made
+   * Whether a module imports from a part's subject, and none owns that. The test then stands in for the owner.
+   * @param {Part} part
    */
-  checkMade(maker, made) {
-    if (!maker.isCurrent || made.length === 0) return;
-    for (const module of this.#loaded.filter((it) => it !== maker)) {
-      module.run((runner) => {
-        for (const it of made) {
-          runner.enter(it.type, it.command.name, "schema");
-          checkMade(runner.module, it);
-        }
-      });
-    }
+  isAbsent(part) {
+    const isOfSubject = (/** @type {Part} */ it) => it.subject === part.subject && groupOf(it) === groupOf(part);
+    return !this.#loaded.some((it) => it.boundary.owns(part)) && this.#loaded.some((it) => it.boundary.imports.some(isOfSubject));
   }
 
   /** @param {Group} group */

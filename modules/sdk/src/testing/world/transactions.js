@@ -42,11 +42,17 @@ export class Transactions {
    * @returns {import("../answer.js").Reply}
    */
   run(name, body, cause, trims = false, timerOwner = undefined) {
+    const part = { kind: "transaction", subject: name };
+    if (this.#modules.isAbsent(part)) {
+      const { rejection } = this.#modules.answers.deliver(part, { body });
+      return rejection === undefined ? { events: [] } : rejected(rejection, rejection);
+    }
     const module = this.#modules.owner("transactions", name);
     const invalid = module.bodyMismatch("transactions", name, asSent(body, name));
     if (invalid) return { invalid };
     const named = this.participants(name, body, cause.now);
     if (named.invalid) return { invalid: named.invalid };
+    for (const { type } of named.participants) module.boundary.check({ kind: "aggregate", subject: type });
     const streams = named.participants.map((it) => this.#journal.stream(it));
     if (streams.length === 0 || streams.length > MAX_ITEMS) return TOO_LARGE;
     const names = streams.map(nameOf);
@@ -60,7 +66,8 @@ export class Transactions {
     const own = this.#journal.causeFor(module, cause);
     const { now, principal, occurredAt, metadata } = own;
     const context = { now, principal, occurredAt, metadata, sequences: streams.map((it) => it.sequence) };
-    const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context, trims), this.#journal.random);
+    const states = streams.map((it) => module.boundary.visible(it.type, it.state));
+    const reply = module.run((runner) => transact(runner, name, states, asSent(body, name), context, trims), this.#journal.random);
     if (reply.rejection) module.conform(module.described("transactions", name), "rejections", reply.rejection.code, reply.rejection.fields);
     if (!reply.commands) return reply;
     if (reply.commands.length > MAX_ITEMS) return TOO_LARGE;
@@ -68,6 +75,7 @@ export class Transactions {
       if (names.includes(nameOf(sent))) continue;
       throw new ContractError(`the transaction ${name} sends \`${sent.command.name}\` to ${nameOf(sent)}, which is not one of its \`participants\``);
     }
+    for (const sent of reply.commands) module.boundary.checkSent(sent);
     return this.#journal.run(reply.commands, own, !module.isCurrent);
   }
 }

@@ -1,7 +1,8 @@
 // Runs modules in memory, with a clock that only the test advances. `World` is documented in `types/world.d.ts`.
 
-import { ContractError, kindOf } from "../../../runtime/json.js";
+import { ContractError, kindOf, seal, sealObject } from "../../../runtime/json.js";
 import { Answer } from "../answer.js";
+import { pathOf } from "../boundary.js";
 import { asSent } from "../decide.js";
 import { checkedMetadata } from "../metadata.js";
 import { PublicationTest, ViewTest } from "../readers.js";
@@ -15,6 +16,10 @@ import { Transactions } from "./transactions.js";
 
 /** @typedef {import("../../../types/world.js").Sender} Sender */
 /** @typedef {import("../../../types/world.js").Time} Time */
+/** @typedef {import("../boundary.js").Item} Item */
+
+/** Stands for a private event, by which an absent owner has changed a state. */
+const PRIVATE_EVENT = { type: "", data: {} };
 
 export class World {
   #agenda = new Agenda();
@@ -35,7 +40,7 @@ export class World {
     this.#endpoints = new Endpoints(this.#modules);
     this.#transactions = new Transactions(this.#modules, this.#journal);
     this.#inboxes = new Inboxes(this.#modules, this.#journal, this.#transactions);
-    this.#dispatcher = new Dispatcher(this.#journal, this.#endpoints, this.#transactions);
+    this.#dispatcher = new Dispatcher(this.#modules, this.#journal, this.#endpoints, this.#transactions);
   }
 
   get now() {
@@ -93,6 +98,59 @@ export class World {
   requests(endpoint) {
     this.#last?.checkExpected();
     return [...this.#endpoints.get(endpoint).requests];
+  }
+
+  /**
+   * @param {Item} imported
+   * @param {import("./answers.js").Handler} handler
+   */
+  answer(imported, handler = () => undefined) {
+    this.#modules.answers.get(this.#absent(imported)).handler = handler;
+    return this;
+  }
+
+  /** @param {Item} imported */
+  sent(imported) {
+    this.#last?.checkExpected();
+    return [...this.#modules.answers.get(this.#absent(imported)).requests];
+  }
+
+  /**
+   * @param {Item} imported
+   * @param {string} id
+   * @param {unknown} value
+   */
+  feed(imported, id, value) {
+    const { kind, member = "" } = imported;
+    if (kind === "state") return this.#feed(imported, id, PRIVATE_EVENT, seal(value, "the state"));
+    if (kind !== "event") throw new ContractError("`feed` takes an event or a state of a contract");
+    return this.#feed(imported, id, { type: member, data: sealObject(value, `the event \`${member}\``) }, undefined);
+  }
+
+  /**
+   * @param {Item} imported
+   * @param {string} id
+   */
+  feedErasure(imported, id) {
+    return this.#feed(imported, id, null, undefined);
+  }
+
+  /**
+   * @param {Item} imported
+   * @param {string} id
+   * @param {import("../answer.js").Event | null} stored
+   * @param {unknown} state
+   */
+  #feed(imported, id, stored, state) {
+    const cause = { now: this.now, principal: null, occurredAt: null, depth: 0 };
+    this.#read().feed({ type: this.#absent(imported).subject, id }, stored, state, cause);
+    return this;
+  }
+
+  /** @param {Item} imported */
+  #absent(imported) {
+    if (this.#modules.isAbsent(imported)) return imported;
+    throw new ContractError(`a test cannot stand in for the owner of \`${pathOf(imported)}\`: it is in the world, or no module imports from it`);
   }
 
   rejectedEffects() {

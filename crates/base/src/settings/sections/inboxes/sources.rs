@@ -18,6 +18,9 @@ pub struct SourceSettings {
     /// The inbox that receives the messages. Required.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub inbox: String,
+    /// The modules that may define that inbox. Without it, a module begins to only by a deployment with `deploy:*`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub modules: Vec<String>,
     /// Where a source without stored offsets starts.
     pub start: SourceStart,
     /// How long a retryable rejection is retried before its message is parked, in seconds. Default 60, range 0 to
@@ -148,6 +151,7 @@ impl SourceSettings {
         Self {
             kind: Some(SourceKind::Kafka),
             inbox: text(),
+            modules: vec![text()],
             start: SourceStart::Earliest,
             retry_for_s: Some(1),
             brokers: vec![text()],

@@ -225,6 +225,18 @@ pub(super) const MODULE_IMPURE: Kind = Kind(
     "`phalanx modules logs NAME` names the command. Deploy a version that keeps nothing in its variables between calls, \
      and does not read the clock while it loads. Then check the events that this version has stored.",
 );
+pub(super) const MODULE_UNBOUNDED: Kind = Kind(
+    "module-unbounded",
+    "Give the module its `exports`, `imports` and `claims`, and deploy it. `phalanx deploy --dry-run` names what is missing.",
+);
+pub(super) const MODULE_UNLISTED: Kind = Kind(
+    "module-unlisted",
+    "Add the module to the section's `modules`, or deploy a version that does not use the section.",
+);
+pub(super) const IMPORT_UNMET: Kind = Kind(
+    "import-unmet",
+    "Deploy the owner. If it is there, print its contract with `phalanx modules contract`, and deploy `NAME` with that.",
+);
 pub(super) const EFFECTS_PAUSED: Kind = Kind("effects-paused", "Run `phalanx effects resume`.");
 pub(super) const EFFECTS_PARKED: Kind = Kind(
     "effects-parked",

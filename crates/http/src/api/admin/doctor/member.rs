@@ -21,6 +21,7 @@ use serde_json::json;
 use super::finding::{self, Finding, unchecked};
 use super::views::{parked, stopped_rebuild};
 use super::{health, time_limit};
+use crate::api::access::claims;
 use crate::api::admin::activity;
 use crate::api::admin::projections::{listing, skip_refusal};
 use crate::api::app::App;
@@ -130,6 +131,7 @@ async fn examine(app: &App) -> Option<MemberReport> {
         );
         findings.push(finding::MODULE_IMPURE.found(detail).about(&name));
     }
+    findings.extend(of_contexts(app));
     for difference in doctor.differences.list() {
         findings.push(finding::STATES_DIFFER.found(difference));
     }
@@ -188,6 +190,26 @@ fn of_leader_zones(app: &App, preferred: &[String]) -> Vec<Finding> {
             );
             findings.push(finding::LEADER_ZONE_UNKNOWN.found(detail));
         }
+    }
+    findings
+}
+
+fn of_contexts(app: &App) -> Vec<Finding> {
+    let Some(modules) = &app.modules else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    for name in modules.unbounded() {
+        let detail = format!(
+            "the module `{name}` is from an earlier release, so it reaches every module's data, and all of its own is open"
+        );
+        findings.push(finding::MODULE_UNBOUNDED.found(detail).about(&name));
+    }
+    for (name, detail) in modules.unmet_imports() {
+        findings.push(finding::IMPORT_UNMET.found(detail).about(&name));
+    }
+    for (name, detail) in modules.unlisted(&claims::sources(app)) {
+        findings.push(finding::MODULE_UNLISTED.found(detail).about(&name));
     }
     findings
 }

@@ -15,7 +15,8 @@ import { alarm, badge, card, empty, heading, notice, stats, table, tabs, time } 
 /**
  * @typedef {{name: string, version: number, sha256: string, description: string | null, deployed_at: string,
  *   deployed_by: string | null, aggregates: string[], views: string[], publications: string[], versions: number[], activations?: Activation[],
- *   transactions?: string[], inboxes?: string[], calls?: string[], check?: Check, unique?: Unique[], unique_error?: string}} Module
+ *   transactions?: string[], inboxes?: string[], calls?: string[], exports?: string[], imports?: string[], unbounded?: boolean,
+ *   check?: Check, unique?: Unique[], unique_error?: string}} Module
  * @typedef {{version: number, time: string | null}} Activation
  * @typedef {{aggregate_type: string, takes_values: boolean, unfinished_shards: number[], checked: number,
  *   duplicates: {unique: string, ids: string[]}[], unreadable: string[], has_more: boolean}} Unique
@@ -92,6 +93,20 @@ function sourceDownload(file, source) {
     saveFile(file, new Blob([source], { type: "text/javascript" }));
     return `${file} is downloaded.`;
   });
+}
+
+/** What a module shares with others. An import links to its owner. @param {Module} module */
+function boundaryCard({ name, exports = [], imports = [], unbounded }) {
+  /** @param {string} imported */
+  const ownerOf = (imported) => {
+    const [owner = ""] = imported.split(".");
+    return owner !== "rust" && may("deploy", owner) && href(["modules", owner]);
+  };
+  /** @type {[string, Child][]} */
+  const facts = [["Exports", links(exports, () => false)], ["Imports", unbounded ? "everything" : links(imports, ownerOf)]];
+  return card("Exports and imports", h("code", {}, `phalanx modules contract ${name}`),
+    unbounded && notice("warn", "An earlier release has stored this version, so it reaches every module's data, and all of its own is open."),
+    h("dl", { class: "fields" }, facts.map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, h("div", {}, value))))));
 }
 
 /** @param {Check} check */
@@ -214,6 +229,7 @@ function details(name, { query, signal }) {
       card("Active version", `version ${module.version}`,
         h("div", { class: "reason" }, module.description || null),
         h("dl", { class: "fields" }, facts.map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, h("div", {}, value)))))),
+      boundaryCard(module),
       module.check && checkCard(module.check),
       module.unique?.map(uniqueCard),
       module.unique_error && notice("warn", `The status of the unique values is unknown: ${module.unique_error}.`),

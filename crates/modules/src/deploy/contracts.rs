@@ -1,0 +1,163 @@
+//! The rule between an import and its export, which every deployment and rollback of either side must keep: the owner
+//! accepts every body that the import allows, and the import describes whatever the owner gives.
+//!
+//! That an import has an export at all is a condition of every revision, so `Revisions::assemble` checks it.
+
+pub(crate) mod next;
+
+use phalanx_actors::modules::contracts::{Contracts, Item, Kind, Part};
+use phalanx_actors::modules::manifest::Manifest;
+
+use crate::Modules;
+use crate::compatibility::{Reason, ReasonCode};
+use crate::loader::Installed;
+use crate::schemas::fit::fits;
+
+/// What an owner and an importer do about a breach.
+pub(super) fn remedy(importer: &str, owner: &str) -> String {
+    format!(
+        "deploy `{importer}` first with a contract that fits both versions of its owner, from `phalanx modules contract \
+         {owner} --next FILE`"
+    )
+}
+
+/// Returns a reason for each breach between a module that is being deployed and any other.
+pub(super) fn check(next: &Installed, contracts: &Contracts) -> Vec<Reason> {
+    let mut reasons = Vec::new();
+    for (importer, manifest) in next.manifests() {
+        for import in manifest.needed_imports() {
+            let (part, named) = (import.part(), &import.module);
+            let owner = contracts.owner(part).unwrap_or(named.as_str());
+            if !next.is_deployed(importer) && !next.is_deployed(owner) {
+                continue;
+            }
+            // An import follows its subject to another module, until its own module is deployed again.
+            let detail = match next.is_deployed(importer) && owner != named.as_str() {
+                true => Some(format!(
+                    "the module `{importer}` imports {part} from `{named}`, but it belongs to `{owner}`"
+                )),
+                false => breach(importer, import, contracts),
+            };
+            let unhandled = unhandled_successor(importer, manifest, import, next, contracts);
+            let details = detail.into_iter().chain(unhandled);
+            reasons.extend(details.map(|it| ReasonCode::InUse.because(it)));
+        }
+    }
+    reasons
+}
+
+/// Describes why an import does not fit its export, if it has one.
+fn breach(importer: &str, import: &Item, contracts: &Contracts) -> Option<String> {
+    let export = contracts.export(import.part())?;
+    let given = export.forms.first()?;
+    let mut cause = match given.version {
+        Some(version) => format!("the import does not describe version {version}"),
+        None => "the import has no schema".to_owned(),
+    };
+    for form in import.forms.iter().filter(|it| it.version == given.version) {
+        let fit = match import.is_sent() {
+            true => fits(&form.schema, &given.schema),
+            false => fits(&given.schema, &form.schema),
+        };
+        cause = fit.err()?.to_string();
+    }
+    let (part, owner) = (import.part(), &export.module);
+    Some(format!(
+        "the module `{importer}` imports {part} in a form that does not fit `{owner}`: {cause}; {}",
+        remedy(importer, owner)
+    ))
+}
+
+/// Finds a view or a publication that handles an event, but not an exported one that takes its place.
+fn unhandled_successor(
+    importer: &str,
+    manifest: &Manifest,
+    import: &Item,
+    next: &Installed,
+    contracts: &Contracts,
+) -> Option<String> {
+    let (kind, event) = (import.subject.as_str(), import.member.as_str());
+    if import.kind != Kind::Event {
+        return None;
+    }
+    let declared = next.aggregate(kind).and_then(|(_, it)| it.event(event));
+    let mut successors = declared
+        .map(|it| it.replaced_by.clone())
+        .unwrap_or_default();
+    successors.retain(|it| {
+        contracts
+            .export(Part::member(Kind::Event, kind, it))
+            .is_some()
+    });
+    successors.extend_from_slice(&import.replaced_by);
+    let successor = manifest.readers().find_map(|(_, reader)| {
+        let source = reader.source(kind).filter(|it| it.handles(event))?;
+        successors.iter().find(|it| !source.handles(it))
+    })?;
+    Some(format!(
+        "the module `{importer}` handles {}, but not `{successor}`, which takes its place; give each of its readers \
+         handlers for both",
+        import.part()
+    ))
+}
+
+/// Refuses to give a name to another owner than the absent one that a module imports it from. `active` has the owners
+/// before the deployment.
+pub(super) fn reserved_names(next: &Installed, active: &Contracts) -> Vec<Reason> {
+    let mut wanted: Vec<(&str, Part<'_>)> = Vec::new();
+    let mut reserved: Vec<(&str, &Item)> = Vec::new();
+    for (name, manifest) in next.manifests() {
+        let imports = manifest.needed_imports();
+        if next.is_deployed(name) {
+            wanted.extend(manifest.subjects().map(|it| (name, it)));
+            wanted.extend(imports.map(|it| (it.module.as_str(), it.part())));
+        } else {
+            reserved.extend(imports.map(|it| (name, it)));
+        }
+    }
+    wanted.retain(|(_, part)| active.owner(*part).is_none());
+    let reasons = wanted.into_iter().filter_map(|(owner, part)| {
+        let (importer, import) = (reserved.iter())
+            .find(|(_, it)| part.shares_subject(it.part()) && it.module != owner)?;
+        Some(ReasonCode::NameTaken.because(format!(
+            "the {} `{}` is reserved for `{}`, from which the module `{importer}` imports it",
+            part.noun(),
+            part.subject,
+            import.module
+        )))
+    });
+    reasons.collect()
+}
+
+impl Modules {
+    /// The active modules that an earlier release has stored, which reach everything.
+    pub fn unbounded(&self) -> Vec<String> {
+        let installed = self.installed();
+        let unbounded = installed.manifests().filter(|(_, it)| it.is_unbounded());
+        unbounded.map(|(name, _)| name.to_owned()).collect()
+    }
+
+    /// Each importer, with what is wrong, whose owner is absent or is a Rust program that has changed.
+    pub fn unmet_imports(&self) -> Vec<(String, String)> {
+        let (installed, types) = (self.installed(), self.model.current_types());
+        let mut found = Vec::new();
+        for (importer, manifest) in installed.manifests() {
+            for import in manifest.needed_imports() {
+                let owner = &import.module;
+                let is_absent = types.contracts().owner(import.part()).is_none()
+                    && installed.module(owner).is_none();
+                let detail = match is_absent {
+                    true => Some(format!(
+                        "the module `{importer}` imports from `{owner}`, which is absent, so its effects for that wait, \
+                         and its views of that are empty"
+                    )),
+                    false => breach(importer, import, types.contracts()),
+                };
+                found.extend(detail.map(|it| (importer.to_owned(), it)));
+            }
+        }
+        found.sort();
+        found.dedup();
+        found
+    }
+}
