@@ -145,7 +145,7 @@ fn a_token_that_reaches_only_some_aggregates_never_ends_with_success() {
         ("tenant", r#""history:account/a-*", "command:account/*/*""#),
         ("clerk", r#""history:account/*", "command:account/b-*/*""#),
     ];
-    std::fs::write(&file, policy_of(callers)).unwrap();
+    std::fs::write(&file, policy_of(&callers)).unwrap();
     let site = Fixture::with(|setup| setup.set("AUTH__POLICY_FILE", file.display()));
     open(&site, "a-", 2);
     open(&site, "b-", 1);

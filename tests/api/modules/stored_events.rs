@@ -121,7 +121,7 @@ fn stored_events_need_the_history_of_the_whole_type() {
         ("owner", r#""history:tally/a", "events:tally/a""#),
         ("consumer", r#""events:*""#),
     ];
-    fs::write(&file, policy_of(callers)).unwrap();
+    fs::write(&file, policy_of(&callers)).unwrap();
     let site = Fixture::with(|setup| {
         setup
             .set("CLUSTER__SHARDS", 1)

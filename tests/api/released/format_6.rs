@@ -1,8 +1,9 @@
-//! Fixture contents added in format 6: a module of `api: 3` whose inbox has `decode`. A drill, an export and
-//! `examples/teams` have fixtures of their own, in the submodules.
+//! Fixture contents added in format 6: a module of `api: 3` whose inbox has `decode`. A drill, an export, two
+//! modules that use each other and `examples/teams` have fixtures of their own, in the submodules.
 //!
 //! Never change the recording steps: the checks must also fit existing fixtures.
 
+mod contexts;
 mod drill;
 mod export;
 mod teams;

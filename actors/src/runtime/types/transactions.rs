@@ -255,6 +255,13 @@ impl TypeRegistry {
         self.transactions.get(name).map(Named::description)
     }
 
+    pub(super) fn module_transaction(&self, name: &str) -> Option<&TransactionCode> {
+        match self.transactions.get(name)? {
+            Named::Module(code) => Some(code),
+            Named::Rust(_) => None,
+        }
+    }
+
     /// All named transactions, ordered by name.
     pub fn transactions(&self) -> impl Iterator<Item = &TransactionDescription> {
         self.transactions.values().map(Named::description)
