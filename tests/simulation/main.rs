@@ -30,6 +30,9 @@ use std::time::{Duration, Instant};
 
 use world::Report;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Seeds of a full test run.
 const SEEDS: u64 = 240;
 /// Seeds that once found a bug; see `tests/README.md`. Code changes alter what a seed does, so each

@@ -259,8 +259,8 @@ impl MemoryDisk {
             OwnedChange::Delete(_) | OwnedChange::DeleteRange(_) => None,
         });
         let stored = state.visible.values().chain(state.durable.values());
-        let holds = |value: &Bytes| value.windows(bytes.len().max(1)).any(|at| at == bytes);
-        stored.chain(written).any(holds)
+        let finder = memchr::memmem::Finder::new(bytes);
+        stored.chain(written).any(|it| finder.find(it).is_some())
     }
 
     /// Whether a shard still has a flipped bit. Ignores snapshots, which are only a cache.
