@@ -26,6 +26,7 @@ mod sweep;
 mod tenants;
 mod tickets;
 mod tokens;
+mod two_teams;
 
 use std::fs;
 use std::path::{Path, PathBuf};
