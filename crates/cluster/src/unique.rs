@@ -64,6 +64,7 @@ struct Service {
     journal: Journal,
     progress: Progress,
     lookups: Semaphore,
+    asking: Semaphore,
 }
 
 /// Starts the tasks that enforce unique values. They run until aborted. Install the stored modules first, because the
@@ -79,6 +80,7 @@ pub fn start(
         journal,
         progress: Progress::new(router.clone(), model.clone(), timeline),
         lookups: Semaphore::new(lookup::MAX_CONCURRENT),
+        asking: Semaphore::new(lookup::MAX_ASKING),
     });
     router.serve_leader_calls(Call::SERVICE, Arc::<Service>::downgrade(&service));
     model.take_claims_through(Arc::<Service>::downgrade(&service));

@@ -11,8 +11,10 @@ use super::claims::Claim;
 use super::{BACKFILL_IN_PROGRESS, CLAIM_TIMEOUT, Service, pass, progress, unavailable};
 use crate::routing::Router;
 
-/// Lookups that one node runs at once. They use the reserve of permits for claims, and must leave most of it to commands.
+/// Lookups that one node has in flight, waiting ones included.
 pub(super) const MAX_CONCURRENT: usize = 256;
+/// Lookups of one node that ask holders at once. An answer takes a load and an engine, which commands need too.
+pub(super) const MAX_ASKING: usize = 16;
 
 /// See [`Claims::holders`](phalanx_actors::runtime::unique::Claims::holders).
 pub(super) async fn holders(
@@ -21,12 +23,14 @@ pub(super) async fn holders(
     stream: &StreamName,
     is_visible: IdFilter<'_>,
 ) -> Result<Vec<String>, Failure> {
-    // Only leaders poll the progress, and this node may lead nothing.
-    service.progress.read(pass::POLL_INTERVAL).await?;
-    let covered = tokio::time::timeout(CLAIM_TIMEOUT, service.require_coverage(code)).await;
-    covered.unwrap_or_else(|_| Err(unavailable(BACKFILL_IN_PROGRESS)))?;
     let too_many = |_| unavailable("too many lookups of unique values are in flight");
     let _permit = service.lookups.try_acquire().map_err(too_many)?;
+    // Only leaders poll the progress, and this node may lead nothing. If this fails, the last read counts, as it does
+    // for commands.
+    let refresh = service.progress.read(pass::POLL_INTERVAL);
+    let _refreshed = tokio::time::timeout(pass::POLL_INTERVAL, refresh).await;
+    let covered = tokio::time::timeout(CLAIM_TIMEOUT, service.require_coverage(code)).await;
+    covered.unwrap_or_else(|_| Err(unavailable(BACKFILL_IN_PROGRESS)))?;
     let (router, mut former) = (&service.router, None);
     loop {
         let mut claim = Claim::read(router, stream).await?;
@@ -35,11 +39,17 @@ pub(super) async fn holders(
         if claim.holders.is_empty() {
             return Ok(Vec::new());
         }
+        // The caller's timeout bounds this wait.
+        let _turn = service.asking.acquire().await;
         let having = claim.ask_holders(router, stream, code, &[]).await?;
         // The holders answer at different moments. So a value that a transaction moves meanwhile may seem to have
-        // none, or two. Such a result counts only once it repeats under the same generation.
+        // none, or two. Such a result counts only once it repeats, and the generation stayed the same through both rounds.
+        // One round is not enough, because a transaction that claimed the value earlier may commit during it.
         let round = Some((claim.generation, having.clone()));
-        if having.len() == 1 || round == former {
+        if having.len() == 1
+            || (round == former
+                && Claim::read(router, stream).await?.generation == claim.generation)
+        {
             require_readable(router, code, &having).await?;
             return Ok(having);
         }
