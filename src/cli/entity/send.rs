@@ -10,6 +10,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use clap::Args;
+use phalanx_actors::metadata::MetadataBuf;
 use phalanx_base::util::Backoff;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,9 @@ pub(super) struct Arguments {
     /// Idempotency key, under which each aggregate keeps its outcome for ever
     #[arg(long)]
     key: String,
+    /// Metadata that the events show; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    metadata: Vec<(String, String)>,
     /// Send only to ids that begin with this
     #[arg(long)]
     prefix: Option<String>,
@@ -63,6 +67,11 @@ pub(super) struct Arguments {
     json: bool,
     #[arg(from_global)]
     url: String,
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 #[derive(Deserialize)]
@@ -89,6 +98,8 @@ struct Item<'a> {
     command: &'a str,
     body: &'a RawValue,
     idempotency_key: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: &'a BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
@@ -159,6 +170,10 @@ impl Arguments {
             Ok(body) => body,
             Err(error) => return output::unusable(&format_args!("BODY is not JSON: {error}")),
         };
+        // Check here, because the node would never see that a key is repeated.
+        if let Err(error) = MetadataBuf::new(self.metadata.clone()) {
+            return output::unusable(&error);
+        }
         let mut line = ProgressLine::new(WithoutTerminal::Every(PRINT_INTERVAL));
         let mut pending = VecDeque::new();
         if let Err(error) = self.list(&mut pending, &mut line) {
@@ -266,12 +281,14 @@ impl Arguments {
         pending: &mut VecDeque<String>,
         outcomes: &mut Outcomes,
     ) -> Result<(), RequestError> {
+        let metadata: BTreeMap<String, String> = self.metadata.iter().cloned().collect();
         let commands = pending.iter().take(count).map(|id| Item {
             aggregate_type: &self.aggregate_type,
             aggregate_id: id,
             command: &self.name,
             body,
             idempotency_key: &self.key,
+            metadata: &metadata,
         });
         let batch = Batch {
             keys: "lasting",

@@ -91,6 +91,20 @@ fn each_aggregate_gets_the_command_once_however_often_it_is_sent() {
 }
 
 #[test]
+fn the_events_show_the_metadata() {
+    let site = Fixture::new();
+    open(&site, "a-", 1);
+    let deposit = ["Deposit", FIVE, "--key", "k", "--metadata", "reason=a=b, c"];
+    let with = |pair: &'static str| [&deposit[..], &["--metadata", pair]].concat();
+    send_as(&site, "root", &with("ticket")).fails(2, "expected KEY=VALUE");
+    send_as(&site, "root", &with("reason=d")).fails(2, "`reason` twice");
+    counts(&site, "root", &with("ticket=7"), 0);
+    let history = as_root(&site, Request::get("/v1/aggregates/account/a-0/events"));
+    assert_eq!(history["events"][1]["metareason"], "a=b, c");
+    assert_eq!(history["events"][1]["metaticket"], "7");
+}
+
+#[test]
 fn rejections_failures_and_wrong_requests_have_their_exit_codes() {
     let site = Fixture::new();
     open(&site, "a-", 3);
