@@ -60,7 +60,7 @@ class Transactions(unittest.TestCase):
         self.assertEqual([header for header, _ in sent], ["reason=a%2Cb%3Dc%3B%20%C3%A9%2F", None])
         self.assertEqual(sent[1][1]["transactions"][0]["metadata"], metadata)
         with self.assertRaises(TypeError):
-            db.batch_transactions([Transaction("Move", metadata={"reason": 7})])
+            db.transaction("Move", metadata={"reason": 7})
 
     def test_a_lost_reply_leaves_the_outcomes_unknown(self):
         def lose(_):

@@ -9,7 +9,7 @@ export type Metadata = Readonly<Record<string, string | undefined>>;
 /** A copy of the metadata, or `undefined` if it has no key. */
 export function metadataOf(given: Metadata | undefined): Record<string, string> | undefined {
   const entries = Object.entries(given ?? {}).filter((entry): entry is [string, string] => entry[1] !== undefined);
-  // Check here, because another value would make the node refuse a whole batch.
+  // Check here, because the header would turn any value into text, and a string has entries too.
   const isText = (text: unknown) => typeof text === "string" && !/\p{Surrogate}/u.test(text);
   if (typeof given === "string" || !entries.flat().every(isText)) throw new TypeError("metadata takes an object of strings");
   return entries.length > 0 ? Object.fromEntries(entries) : undefined;

@@ -130,6 +130,30 @@ fn invalid_metadata_is_refused_and_not_quoted() {
 }
 
 #[test]
+fn malformed_metadata_fails_only_its_item_and_is_not_quoted() {
+    let site = serving(&["witness"]);
+    let to = |id: &str| json!({"to": [{"type": "witness", "id": id}]});
+    let named = |id: &str| json!({"name": "witness_all", "body": to(id)});
+    let single = |id: &str| item(&format!("witness/{id}"), "See", json!({}));
+    for metadata in [json!("secret"), json!({"a": 5_550_123})] {
+        for (list, mut bad, good) in [
+            ("commands", single("a"), single("b")),
+            ("transactions", named("a"), named("b")),
+        ] {
+            bad["metadata"] = metadata.clone();
+            let answer = site.ok(&post("/v1/commands", json!({list: [bad, good]})));
+            let results = &answer["results"];
+            assert_eq!(results[0]["status"], 400, "{answer}");
+            assert_eq!(
+                results[0]["body"]["detail"],
+                "`metadata` must be an object whose values are strings"
+            );
+            assert!(results[1]["status"].as_u64().unwrap() < 300, "{answer}");
+        }
+    }
+}
+
+#[test]
 fn effects_take_it_along_within_their_module_and_through_a_restart() {
     let mut site = serving(&["witness"]);
     let spy = "m.views.stranger_rows.on.witness = m.views.stranger_rows.on.stranger;

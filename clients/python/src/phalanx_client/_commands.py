@@ -256,8 +256,6 @@ def _batch_item(cluster: Cluster, given: Command | Transaction, resend: bool) ->
     if given.occurred_at is not None:
         members["occurred_at"] = timestamp(given.occurred_at)
     if given.metadata:
-        # Check here, because a value that is no text would make the node refuse the whole batch.
-        _encoded(given.metadata)
         members["metadata"] = dict(given.metadata)
     in_doubt = resend or key in cluster.keys_in_doubt
     return _Item(aggregate, key, encode(members), Failure("not sent"), in_doubt, given.key is not None)

@@ -127,8 +127,8 @@ struct Item<'a> {
     if_match: Option<Value>,
     #[serde(default)]
     occurred_at: Option<String>,
-    #[serde(default)]
-    metadata: Option<BTreeMap<String, String>>,
+    #[serde(borrow, default)]
+    metadata: Option<&'a RawValue>,
 }
 
 struct ItemResult {
@@ -332,7 +332,7 @@ impl<'a> Run<'a> {
         key: Option<&str>,
         if_match: Option<&str>,
         occurred_at: Option<&str>,
-        pairs: Option<&BTreeMap<String, String>>,
+        pairs: Option<&RawValue>,
     ) -> Result<CommandHeaders, Problem> {
         let fields: [(HeaderName, &'static str, Option<&str>); 3] = [
             (IDEMPOTENCY_KEY, "Idempotency-Key", key),
@@ -350,6 +350,10 @@ impl<'a> Run<'a> {
         let principal = origin.and_then(|origin| origin.principal.clone());
         let mut read = CommandHeaders::read(&map, principal, timeline::accepts(self.app))?;
         if let Some(pairs) = pairs {
+            // The parser's own message would quote the value.
+            let detail = "`metadata` must be an object whose values are strings";
+            let pairs: BTreeMap<String, String> = serde_json::from_str(pairs.get())
+                .map_err(|_| Problem::header(metadata::NAME, detail))?;
             let checked = MetadataBuf::new(pairs).map_err(metadata::refusal)?;
             Origin::add_metadata(&mut read.origin, checked);
         }
@@ -415,7 +419,7 @@ impl<'a> Run<'a> {
             item.idempotency_key.as_deref(),
             item.entity_tags().as_deref(),
             item.occurred_at.as_deref(),
-            item.metadata.as_ref(),
+            item.metadata,
         )?;
         if self.is_lasting && !own.condition.others.is_empty() {
             // Several entity tags are tried one after another. With a lasting key, the first mismatch would be stored

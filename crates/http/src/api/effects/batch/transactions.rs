@@ -3,7 +3,7 @@
 //! Invariant: an item is submitted only after every earlier item that shares a participant with it was accepted.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -37,8 +37,8 @@ pub(super) struct Item<'a> {
     idempotency_key: Option<String>,
     #[serde(default)]
     occurred_at: Option<String>,
-    #[serde(default)]
-    metadata: Option<BTreeMap<String, String>>,
+    #[serde(borrow, default)]
+    metadata: Option<&'a RawValue>,
 }
 
 /// An item whose transaction exists, and which the caller may run with some body.
@@ -224,12 +224,7 @@ async fn run(
     let headers = CommandHeaders {
         prefer: batch.headers.prefer,
         trace: headers::trace(&batch.parts.headers),
-        ..batch.item_headers(
-            key,
-            None,
-            item.occurred_at.as_deref(),
-            item.metadata.as_ref(),
-        )?
+        ..batch.item_headers(key, None, item.occurred_at.as_deref(), item.metadata)?
     };
     let parts = parts.as_deref().unwrap_or(batch.parts);
     let decided = transaction::authorize(app, parts, name, &body).await?;
