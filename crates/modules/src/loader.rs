@@ -16,6 +16,7 @@ use phalanx_actors::modules::{
 use phalanx_base::settings::ModuleSettings;
 use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Output, Program, RUNTIME};
 
+use super::activations::Row;
 use super::deadline::Deadline;
 use super::error::LoadError;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
@@ -59,6 +60,8 @@ pub struct Installed {
     /// The indexes, sources and manifests of the earlier revisions that still update view rows, keyed by the hashes
     /// from [`Index::former_texts`]. Some may be missing.
     pub(super) former_texts: Texts,
+    /// The rows of each module's pages of activations.
+    archived: BTreeMap<String, Vec<Row>>,
 }
 
 impl Installed {
@@ -76,10 +79,8 @@ impl Installed {
         let Some(entry) = self.index.modules.get(module) else {
             return Vec::new();
         };
-        // The pages were read when the module was loaded.
-        let text = |hash: &str| Ok(self.texts.get(hash).cloned().unwrap_or_default());
-        let archived = entry.activations.archived(text).unwrap_or_default();
-        let rows = archived.into_iter().chain(entry.recent_activations());
+        let archived = self.archived.get(module).into_iter().flatten();
+        let rows = archived.copied().chain(entry.recent_activations());
         let time = |ms: i64| Timestamp::from_millisecond(ms).ok();
         rows.map(|(_, version, ms)| (version, ms.and_then(time)))
             .collect()
@@ -383,12 +384,14 @@ impl Loader {
         };
         let index: Index = serde_json::from_str(&text(sha256)?)?;
         let mut active = BTreeMap::new();
+        let mut all_archived = BTreeMap::new();
         for (name, entry) in &index.modules {
             let version = entry
                 .active()
                 .ok_or_else(|| LoadError::Missing(sha256.to_owned()))?;
             let (source, manifest) = (text(&version.sha256)?, text(&version.manifest)?);
             let archived = entry.activations.archived(&mut text)?;
+            all_archived.insert(name.clone(), archived.clone());
             let is_same = |it: &&Arc<Module>| it.revision() == entry.revision;
             if let Some(same) = before.active.get(name).filter(is_same) {
                 active.insert(name.clone(), Arc::clone(same));
@@ -429,6 +432,7 @@ impl Loader {
             sha256: sha256.to_owned(),
             active,
             texts: needed,
+            archived: all_archived,
         })
     }
 }
