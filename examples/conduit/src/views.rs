@@ -12,12 +12,12 @@ pub struct Users;
 
 impl Projection for Users {
     const NAME: &'static str = "users";
-    const VERSION: u32 = 1;
+    const VERSION: u32 = 2;
     const DESCRIPTION: &'static str = "Every user, without the password hash.";
 
     fn tables() -> Vec<Table> {
         let users = table("users").text("username").text("email").text("bio");
-        let users = users.text("image").index(["username"]).index(["email"]);
+        let users = users.text("image").index(["username"]);
         let follows = table("follows").text("reader").text("author");
         vec![users, follows.index(["reader", "author"])]
     }
