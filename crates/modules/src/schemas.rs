@@ -1,6 +1,7 @@
 //! Compares the JSON Schemas of events with each other and with data, by their fields and types. Constraints such as
 //! `maxLength` are ignored, because a module may tighten them even though older stored events violate them.
 
+mod disjoint;
 pub(crate) mod fields;
 pub(crate) mod fit;
 

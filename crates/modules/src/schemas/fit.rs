@@ -4,10 +4,12 @@
 //! narrower one. So it may deny a true answer, which a contract with both forms then gets around.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::{fmt, ptr};
 
 use serde_json::Value;
 
+use super::disjoint::{Rooted, are_disjoint};
 use super::{has_type, listed, referred, texts};
 
 /// Limits on one comparison, whose schemas a module may have made to be slow.
@@ -156,7 +158,17 @@ impl<'a> Comparison<'a> {
                 let mut all = members(wide, keyword).iter();
                 return all.try_for_each(|it| self.schema(narrow, it));
             }
+            "oneOf" if self.is_same(narrow.get(keyword), wanted) => true,
             "anyOf" | "oneOf" => return self.union(narrow, members(wide, keyword), keyword),
+            "patternProperties" => {
+                for (pattern, schema) in entries(wide, keyword) {
+                    let given = narrow[keyword].get(pattern);
+                    let given =
+                        given.ok_or_else(|| Excess::new(Cause::Keyword(keyword.to_owned())))?;
+                    self.schema(given, schema).map_err(|it| it.within("*"))?;
+                }
+                true
+            }
             "properties" | "additionalProperties" => return self.fields(narrow, wide, keyword),
             "required" => {
                 let (needed, present) = (texts(&[wide], keyword), texts(&[narrow], keyword));
@@ -180,7 +192,7 @@ impl<'a> Comparison<'a> {
             "enum" | "const" => listed(narrow)
                 .zip(listed(wide))
                 .is_some_and(|(given, allowed)| given.iter().all(|it| allowed.contains(it))),
-            _ => narrow.get(keyword) == Some(wanted) || keeps_bound(narrow, keyword, wanted),
+            _ => self.is_same(narrow.get(keyword), wanted) || keeps_bound(narrow, keyword, wanted),
         };
         match holds {
             true => Ok(()),
@@ -188,11 +200,59 @@ impl<'a> Comparison<'a> {
         }
     }
 
+    fn may_step(&mut self) -> bool {
+        self.steps += 1;
+        self.steps <= MAX_STEPS
+    }
+
+    /// Whether two values of a keyword are equal, with all that their references lead to.
+    fn is_same(&mut self, given: Option<&Value>, wanted: &'a Value) -> bool {
+        if given != Some(wanted) {
+            return false;
+        }
+        let [narrow, wide] = self.roots;
+        let (mut pending, mut followed) = (vec![wanted], BTreeSet::new());
+        while let Some(value) = pending.pop() {
+            if !self.may_step() {
+                return false;
+            }
+            if value["$ref"].as_str().is_some_and(|it| followed.insert(it)) {
+                let is_kept = |keyword: &str| narrow[keyword] == wide[keyword];
+                match (referred(narrow, value), referred(wide, value)) {
+                    (Some(one), Some(other)) if one == other => pending.push(other),
+                    (None, None) if is_kept("$defs") && is_kept("definitions") => {}
+                    _ => return false,
+                }
+            }
+            pending.extend(value.as_array().into_iter().flatten());
+            pending.extend(value.as_object().into_iter().flat_map(|it| it.values()));
+        }
+        true
+    }
+
+    /// Whether the values of `narrow`, which fit `member`, match no other one of `members`.
+    fn matches_once(&mut self, narrow: &'a Value, member: &'a Value, members: &'a [Value]) -> bool {
+        let roots = self.roots;
+        let rooted = |side: usize, schema: &'a Value| Rooted {
+            root: roots[side],
+            schema,
+        };
+        let mut may_step = || self.may_step();
+        let mut others = members.iter().filter(|it| !ptr::eq(*it, member));
+        others.all(|other| {
+            are_disjoint(rooted(0, narrow), rooted(1, other), 0, &mut may_step)
+                || are_disjoint(rooted(1, member), rooted(1, other), 0, &mut may_step)
+        })
+    }
+
     /// Reports the member that fits the deepest, which is most likely the one that is meant.
     fn union(&mut self, narrow: &'a Value, members: &'a [Value], keyword: &str) -> Fit {
         let mut deepest = Excess::new(Cause::Keyword(keyword.to_owned()));
         for member in members {
             match self.schema(narrow, member) {
+                Ok(()) if keyword == "oneOf" && !self.matches_once(narrow, member, members) => {
+                    return Err(Excess::new(Cause::Keyword(keyword.to_owned())));
+                }
                 Ok(()) => return Ok(()),
                 Err(excess) if excess.path.len() > deepest.path.len() => deepest = excess,
                 Err(_) => {}
@@ -203,8 +263,11 @@ impl<'a> Comparison<'a> {
 
     fn fields(&mut self, narrow: &'a Value, wide: &'a Value, keyword: &str) -> Fit {
         let mut others = vec![narrow.get("additionalProperties").unwrap_or(&ANY)];
-        if narrow["patternProperties"] != wide["patternProperties"] {
-            others.extend(entries(narrow, "patternProperties").map(|(_, it)| it));
+        for (pattern, given) in entries(narrow, "patternProperties") {
+            // A field that matches a pattern of `wide` is not an additional one, but it may be a named one.
+            if keyword == "properties" || wide["patternProperties"].get(pattern).is_none() {
+                others.push(given);
+            }
         }
         let mut pairs: Vec<(&str, &Value, &Value)> = Vec::new();
         if keyword == "properties" {
@@ -373,6 +436,67 @@ mod tests {
             let found = fits(&wide, &narrow).unwrap_err().to_string();
             assert!(found.contains(excess), "{wide} in {narrow}: {found}");
         }
+    }
+
+    #[test]
+    fn one_of_gains_only_members_that_match_nothing_sent_so_far() {
+        let of = |name: &str| json!({"type": name});
+        let tagged = |tag: &str| json!({"type": "object", "properties": {"by": {"const": tag}}, "required": ["by"]});
+        let variant = |name: &str| object(json!({name: {}}), &[name]);
+        let unit = |name: &str| json!({"type": "string", "const": name});
+        for (old, new, is_fit) in [
+            (of("integer"), of("number"), false),
+            (of("integer"), of("string"), true),
+            (tagged("card"), tagged("cash"), true),
+            (tagged("card"), of("object"), false),
+            (variant("Card"), variant("Cash"), true),
+            (variant("Card"), unit("Cash"), true),
+            (unit("Card"), unit("Cash"), true),
+            (unit("Card"), of("string"), false),
+            (json!({"const": 1}), json!({"const": 1.0}), false),
+        ] {
+            let wide = json!({"oneOf": [old, {"$ref": "#/$defs/new"}], "$defs": {"new": new}});
+            let fit = fits(&json!({"oneOf": [old]}), &wide);
+            assert_eq!(fit.is_ok(), is_fit, "{wide}");
+            assert!(fits(&wide, &wide.clone()).is_ok(), "{wide}");
+        }
+        let opened = json!({"oneOf": [{"required": ["Card"]}, {"required": ["Cash"]}]});
+        let owned = json!({"oneOf": [variant("Card"), variant("Cash")]});
+        assert!(fits(&owned, &opened).is_ok());
+    }
+
+    #[test]
+    fn a_keyword_changes_with_the_targets_of_its_references() {
+        let reference = json!({"$ref": "#/$defs/outer"});
+        for (keyword, value) in [
+            ("not", reference.clone()),
+            ("contains", reference.clone()),
+            ("if", reference.clone()),
+            ("patternProperties", json!({"^a": reference})),
+        ] {
+            let schema = |inner: &str, unused: &str| {
+                json!({keyword: value, "$defs": {
+                    "outer": {"items": {"$ref": "#/$defs/inner"}},
+                    "inner": {"type": inner},
+                    "unused": {"type": unused},
+                }})
+            };
+            let old = schema("string", "string");
+            assert!(fits(&old, &schema("string", "null")).is_ok(), "{keyword}");
+            assert!(fits(&old, &schema("null", "string")).is_err(), "{keyword}");
+        }
+    }
+
+    #[test]
+    fn a_new_field_must_allow_what_a_pattern_did() {
+        let schema = |properties: Value| {
+            let mut schema = object(properties, &[]);
+            schema["patternProperties"] = json!({"^a": {"type": "string"}});
+            schema
+        };
+        let old = schema(json!({}));
+        assert!(fits(&old, &schema(json!({"ab": {"type": "string"}}))).is_ok());
+        assert!(fits(&old, &schema(json!({"ab": {"maxLength": 1}}))).is_err());
     }
 
     #[test]
