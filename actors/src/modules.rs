@@ -13,6 +13,8 @@ mod effects;
 mod fences;
 mod formers;
 mod inboxes;
+#[doc(hidden)]
+pub mod listings;
 pub mod manifest;
 mod module;
 mod names;

@@ -202,7 +202,7 @@ impl ModuleCall {
         let name = self.endpoint_name;
         let Some(endpoint) = &self.endpoint else {
             return Ok(Verdict::Retry(format!(
-                "the shard's leader has no [endpoints.{name}] in its settings"
+                "the shard's leader has no [endpoints.{name}] in its settings that this module may use"
             )));
         };
         let (_, request) = self.request(input, attempt)?;

@@ -348,10 +348,21 @@ pub(crate) fn check_targets(
             let checked = maker.check_made(types, kind, &delivery.command);
             checked.map_err(|error| failure(&EffectError::Module(error.to_string())))?;
         }
+        let sent = maker.zip(Part::sent(kind, &delivery.command));
+        let is_imported = sent.is_some_and(|(maker, part)| maker.manifest.needs_import(part));
         for reply in delivery.replies() {
             let kind = source.aggregate_type();
-            let checked = types.check_reply(kind, delivery, reply);
-            checked.map_err(|it| explain(command(&reply.command.name, kind), it))?;
+            let what = || command(&reply.command.name, kind);
+            if is_imported && matches!(reply.fill, Fill::Code(_)) {
+                // The owner may add codes, and the reply must arrive with those too.
+                let JsonCommand { name, body } = reply.filled("any-other-code");
+                let checked = types.check_command(kind, &name, body.as_bytes(), true);
+                let what = || format!("{} (which must take any code from an import)", what());
+                checked.map_err(|it| explain(what(), it))?;
+            } else {
+                let checked = types.check_reply(kind, delivery, reply);
+                checked.map_err(|it| explain(what(), it))?;
+            }
         }
     }
     Ok(effects)

@@ -23,6 +23,7 @@ use super::calls::Endpoints;
 use super::contracts::{self, Contracts, Item};
 use super::fences::Fences;
 use super::formers::Formers;
+use super::listings::{Listing, Resource};
 use super::module::Module;
 use super::readers::view::{CodeSource, ViewCode};
 
@@ -117,6 +118,8 @@ pub struct Revisions {
     pub fences: Fences,
     /// The HTTP endpoints for outgoing calls. Set before a revision is assembled.
     pub endpoints: OnceLock<Endpoints>,
+    /// Which modules may use the endpoints and inboxes. Set before a revision is assembled.
+    pub listings: OnceLock<Vec<Listing>>,
 }
 
 impl Revisions {
@@ -176,6 +179,13 @@ impl Revisions {
         self.number.load(Ordering::Acquire)
     }
 
+    /// A section may be newer than the module that it excludes. That module then lacks the resource, so its messages
+    /// and calls wait.
+    fn allows(&self, module: &str, resource: Resource, name: &str) -> bool {
+        let mut listings = self.listings.get().into_iter().flatten();
+        !listings.any(|it| it.is_of(resource, name) && it.excludes(module))
+    }
+
     /// Combines modules and compiled-in definitions into a revision.
     ///
     /// # Errors
@@ -199,11 +209,16 @@ impl Revisions {
         let deployed = modules.iter().flat_map(|module| &module.types);
         let mut types = program.types.with_modules(deployed, owners);
         for module in modules {
-            types.inboxes_mut().extend(&module.inboxes);
+            let mut inboxes = module.inboxes.clone();
+            inboxes.retain(|it| self.allows(&module.code.name, Resource::Inbox, it.name));
+            types.inboxes_mut().extend(&inboxes);
             types.add_deployed_transactions(&module.transactions);
         }
         let calls = modules.iter().flat_map(|module| &module.calls);
-        let types = types.with_calls(calls.map(|call| call.bound(self.endpoints.get())));
+        let types = types.with_calls(calls.map(|call| {
+            let is_allowed = self.allows(&call.code.name, Resource::Endpoint, call.endpoint_name());
+            call.bound(self.endpoints.get().filter(|_| is_allowed))
+        }));
         let conflicts = conflicts::find(program, modules, &types);
         if !conflicts.is_empty() {
             return Err(conflicts);

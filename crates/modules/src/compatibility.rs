@@ -8,6 +8,7 @@ use std::fmt;
 
 use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
+use phalanx_actors::modules::contracts::Kind;
 use phalanx_actors::modules::manifest::{AggregateManifest, Source, Variant};
 use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -271,7 +272,7 @@ pub(super) fn changed_upcasters<'a>(
 }
 
 /// Returns the type and name of each command and transaction that `next` removes or changes. Also includes every
-/// outgoing call of the modules being replaced.
+/// outgoing call of the modules being replaced, and whatever was imported from an owner that now arrives.
 pub(super) fn changed_commands<'a>(
     active: &'a Installed,
     next: &Installed,
@@ -300,6 +301,17 @@ pub(super) fn changed_commands<'a>(
         if input(next, TRANSACTION_TYPE, name).is_none_or(|(_, new)| new.schema != old.body.schema)
         {
             changed.insert((TRANSACTION_TYPE, name));
+        }
+    }
+    for import in active.manifests().flat_map(|(_, it)| it.needed_imports()) {
+        let (kind, name) = match import.kind {
+            Kind::Command => (import.subject.as_str(), import.member.as_str()),
+            Kind::Transaction => (TRANSACTION_TYPE, import.subject.as_str()),
+            Kind::Call => (CALL_TYPE, import.subject.as_str()),
+            _ => continue,
+        };
+        if input(active, kind, name).is_none() && input(next, kind, name).is_some() {
+            changed.insert((kind, name));
         }
     }
     changed

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use phalanx_actors::modules::contracts::PROGRAM;
 use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_auth::Authenticator;
@@ -222,6 +223,11 @@ impl Modules {
         candidate: &Candidate,
         before: &Installed,
     ) -> Result<(Deployed, NewVersion), DeployError> {
+        if name == PROGRAM && before.module(name).is_none() {
+            return Err(DeployError::Invalid(format!(
+                "the name `{PROGRAM}` is reserved for the node's own program; give the module another name"
+            )));
+        }
         let known = self.find_version(before, name, candidate).await?;
         let source = match (candidate, &known) {
             (Candidate::Source(source), _) => Arc::clone(source),

@@ -26,6 +26,13 @@ pub enum LoadError {
     Engine(#[from] EngineError),
     #[error("the modules conflict with this binary or each other: {}", listed(.0))]
     Conflicts(Vec<Conflict>),
+    /// The conflicts that keep a node from starting.
+    #[error(
+        "the stored modules conflict with this binary: {}; start the previous build, and first deploy versions that fit \
+         both builds",
+        listed(.0)
+    )]
+    Build(Vec<Conflict>),
     #[error("failed to start the views of the modules: {0}")]
     Views(#[from] StartError),
 }

@@ -79,6 +79,9 @@ impl Modules {
         let loader = Loader::new(own, engines);
         super::logs::serve(&router, &loader.logs);
         model.follow_revisions(projections, publications, loader.engine_count);
+        let sections = Section::all_in(settings);
+        let listings = || sections.iter().map(|it| it.listing.clone()).collect();
+        model.revisions().listings.get_or_init(listings);
         let (data_dir, shards) = (settings.node.data_dir.clone(), settings.cluster.shards);
         let directory = Directory::new(&data_dir);
         let mut installed = Installed::default();
@@ -93,7 +96,10 @@ impl Modules {
             // Ignore snapshots written by earlier module code. The background check after a deployment
             // overwrites them, but without an fsync, so a crash can bring the old snapshots back.
             installed.ignore_earlier_snapshots();
-            let revision = loader.assemble_with_formers(&installed, model.revisions())?;
+            let revision = match loader.assemble_with_formers(&installed, model.revisions()) {
+                Err(LoadError::Conflicts(conflicts)) => return Err(LoadError::Build(conflicts)),
+                assembled => assembled?,
+            };
             install(model.revisions(), revision);
         }
         let is_loopback = settings.http.listen.ip().to_canonical().is_loopback();
@@ -112,7 +118,7 @@ impl Modules {
             checks: Checks::default(),
             trial: parking_lot::Mutex::default(),
             verify_sample: own.verify_sample,
-            sections: Section::all_in(settings),
+            sections,
             may_lead: settings.node.roles.contains(&Role::Command),
             allows_deployments: own
                 .allow_deploy

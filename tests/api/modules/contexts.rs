@@ -219,3 +219,23 @@ fn an_importer_runs_without_its_owner_whose_names_are_reserved() {
     site.wait_for("/v1/views/mirror/a", "/total", json!(3));
     wait_unmet(false);
 }
+
+#[test]
+fn no_new_module_takes_the_name_of_the_program() {
+    let refused = serving(&[]).answer(&put("rust", fixture("tally")));
+    assert_refused(&refused, 422, "module-invalid", "`rust` is reserved");
+}
+
+#[test]
+fn a_build_that_lacks_an_imported_export_says_why_it_does_not_start() {
+    let mut site = Fixture::with(|setup| setup.set("MODULES__SAMPLES", false));
+    let gone = json!({"module": "rust", "kind": "command", "subject": "account", "member": "Gone", "forms": [{"schema": {}}]});
+    site.deploy("script", &importing(&fixture("script"), &[gone]));
+    site.node.stop();
+    let mut node = site.setup.clone().set("MODULES__SAMPLES", true).spawn();
+    assert!(!node.wait_end(SOON).expect("it ends").success());
+    let log = node.log();
+    for words in ["the command `Gone`", "start the previous build"] {
+        assert!(log.contains(words), "{log}");
+    }
+}

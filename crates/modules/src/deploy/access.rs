@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use phalanx_actors::modules::contracts::{Kind, Part};
+use phalanx_actors::modules::listings::{Listing, Resource};
 use phalanx_actors::modules::manifest::Manifest;
 use phalanx_base::claim_source::ClaimSource;
 use phalanx_base::settings::Settings;
@@ -15,31 +16,21 @@ use crate::compatibility::ReasonCode;
 use crate::error::DeployError;
 use crate::loader::Installed;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Resource {
-    Endpoint,
-    Inbox,
-    View,
-}
-
 /// A section of the settings or the policy, which gives secrets, messages or authority to whoever uses a name.
 #[derive(Debug, Clone)]
 pub(crate) struct Section {
     title: String,
-    resource: Resource,
-    name: String,
-    /// The modules that may use it; empty if the section does not say.
-    modules: Vec<String>,
+    pub(crate) listing: Listing,
 }
 
 impl Section {
     fn new(title: String, resource: Resource, name: &str, modules: &[String]) -> Self {
-        Self {
-            title,
+        let listing = Listing {
             resource,
             name: name.to_owned(),
             modules: modules.to_vec(),
-        }
+        };
+        Self { title, listing }
     }
 
     pub(crate) fn all_in(settings: &Settings) -> Vec<Self> {
@@ -59,17 +50,9 @@ impl Section {
         all
     }
 
-    fn is_used_by(&self, manifest: &Manifest) -> bool {
-        match self.resource {
-            Resource::Endpoint => manifest.calls.iter().any(|it| it.endpoint == self.name),
-            Resource::Inbox => manifest.inboxes.iter().any(|it| it.name == self.name),
-            Resource::View => manifest.owns(Part::new(Kind::View, &self.name)),
-        }
-    }
-
     /// Says that the section lists other modules.
     fn exclusion(&self, module: &str) -> Option<String> {
-        let is_excluded = !self.modules.is_empty() && !self.modules.iter().any(|it| it == module);
+        let is_excluded = self.listing.excludes(module);
         let title = &self.title;
         is_excluded
             .then(|| format!("the module `{module}` uses {title}, whose `modules` do not list it"))
@@ -105,12 +88,12 @@ impl Modules {
         }
         // Another member may have an endpoint that this one lacks.
         for name in manifest.calls.iter().map(|it| &it.endpoint) {
-            if !(all.iter()).any(|it| it.resource == Resource::Endpoint && it.name == *name) {
+            if !(all.iter()).any(|it| it.listing.is_of(Resource::Endpoint, name)) {
                 let title = format!("[endpoints.{name}]");
                 all.push(Section::new(title, Resource::Endpoint, name, &[]));
             }
         }
-        all.retain(|it| it.is_used_by(manifest));
+        all.retain(|it| it.listing.is_used_by(manifest));
         all
     }
 
@@ -145,7 +128,8 @@ impl Modules {
             if let Some(exclusion) = section.exclusion(name) {
                 return Err(DeployError::Forbidden(exclusion));
             }
-            if section.modules.is_empty() && !active.is_some_and(|it| section.is_used_by(it)) {
+            let listing = &section.listing;
+            if listing.modules.is_empty() && !active.is_some_and(|it| listing.is_used_by(it)) {
                 needs_all(format!(
                     "{} lacks `modules = [\"{name}\"]`, so beginning to use it",
                     section.title

@@ -192,7 +192,11 @@ impl Modules {
                     is_deployed,
                 )?);
                 reasons.extend(compatibility::check_readers(before, next, &revision.types));
-                reasons.extend(contracts::check(next, revision.types.contracts()));
+                reasons.extend(contracts::check(
+                    next,
+                    revision.types.contracts(),
+                    types.contracts(),
+                ));
             }
             Err(LoadError::Conflicts(conflicts)) => {
                 for conflict in conflicts {

@@ -21,8 +21,9 @@ pub(super) fn remedy(importer: &str, owner: &str) -> String {
     )
 }
 
-/// Returns a reason for each breach between a module that is being deployed and any other.
-pub(super) fn check(next: &Installed, contracts: &Contracts) -> Vec<Reason> {
+/// Returns a reason for each breach between a module that is being deployed and any other. `active` has the exports
+/// before the deployment.
+pub(super) fn check(next: &Installed, contracts: &Contracts, active: &Contracts) -> Vec<Reason> {
     let mut reasons = Vec::new();
     for (importer, manifest) in next.manifests() {
         for import in manifest.needed_imports() {
@@ -38,7 +39,10 @@ pub(super) fn check(next: &Installed, contracts: &Contracts) -> Vec<Reason> {
                 )),
                 false => breach(importer, import, contracts),
             };
-            let unhandled = unhandled_successor(importer, manifest, import, next, contracts);
+            // The import of a private event does not bind the event's owner.
+            let is_binding = next.is_deployed(importer) || active.export(part).is_some();
+            let unhandled = unhandled_successor(importer, manifest, import, next, contracts)
+                .filter(|_| is_binding);
             let details = detail.into_iter().chain(unhandled);
             reasons.extend(details.map(|it| ReasonCode::InUse.because(it)));
         }

@@ -173,7 +173,8 @@ impl Sampler<'_> {
                 if [FailureKind::NotReady, FailureKind::Overloaded].contains(&failure.kind) {
                     return Err(failure);
                 }
-                if check(self.active).is_err() {
+                let has_owner = compatibility::input(self.before, kind, name).is_some();
+                if has_owner && check(self.active).is_err() {
                     continue;
                 }
                 // The failure's own list of commands is for clients, and lacks the internal ones.

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{ALL_SUBJECTS, EVERY_KIND, assert_in_use, printed, run, send_add};
 use crate::modules::refusals::RAISE_ADDED;
 use crate::modules::{
-    Modules as _, activate, assert_refused, fixture, post, put, reasons, serving, tally,
+    Modules as _, activate, assert_refused, fixture, patched, post, put, reasons, serving, tally,
 };
 
 #[test]
@@ -132,4 +132,59 @@ fn an_import_that_effects_have_used_is_not_dropped_by_mistake() {
     let line = "add `tally.aggregates.tally.commands.Add` to `imports`";
     assert_in_use(&site, &put("script", &*script), line);
     site.ok(&accepting);
+}
+
+#[test]
+fn a_reply_takes_any_code_that_an_owner_may_add() {
+    let listed = "t.commands.Listed = {...t.commands.Reply, schema: {...note, properties: {...note.properties, code: {enum: ['refused']}}}};";
+    let script = patched(
+        &fixture("script"),
+        &format!("{{ const t = m.aggregates.script; {listed} }}"),
+    );
+    let site = serving(&["tally"]);
+    site.deploy("script", &site.importing(&script, "tally", &["Add"]));
+    let replying = |command: &str| {
+        let mut effect = send_add(json!({"amount": 1}));
+        effect["rejected"] = json!({"command": command, "body": {"text": "no"}, "field": "code"});
+        run(&effect)
+    };
+    site.ok(&replying("Reply"));
+    let refused = site.answer(&replying("Listed"));
+    assert_refused(&refused, 500, "module-failed", "must take any code");
+}
+
+#[test]
+fn the_import_of_a_private_event_does_not_keep_its_owner_from_retiring_it() {
+    const READER: &str = "export default {api: 3, views: {seen: {key: 'id', columns: {id: 'text'}, on: {tally: {Added() {}}}}}};";
+    let owner = |edit: &str| {
+        let both = "t.events.Counted = t.events.Added; delete m.views; delete m.publications;
+            m.exports = {aggregates: {tally: {events: ['Counted']}}};";
+        tally("tally", &format!("{both} {edit}"))
+    };
+    let site = serving(&[]);
+    site.deploy("tally", &owner(""));
+    let made_up = json!({
+        "module": "tally", "kind": "event", "subject": "tally", "member": "Added",
+        "forms": [{"version": 1, "schema": {}}], "isOptional": true,
+    });
+    site.deploy("reader", &importing(READER, &[made_up]));
+    let retired = "t.events.Added = {schema: t.events.Counted.schema, replace: (data) => [{type: 'Counted', data}]};
+        t.commands.Add.decide = (_state, data) => [{type: 'Counted', data}];";
+    site.ok(&put("tally", owner(retired)));
+}
+
+#[test]
+fn an_arriving_owner_must_take_the_effects_that_wait_for_it() {
+    let (site, script) = (serving(&[]), fixture("script"));
+    let bounded = "t.commands.Add.schema.properties.amount = {type: 'integer', maximum: 9};";
+    let (wide, narrow) = (fixture("tally"), tally("tally", bounded));
+    let importer = |owner: &str| importing(&script, &parts(&printed(&site, &[], owner), &["Add"]));
+    site.deploy("script", &importer(&wide));
+    site.ok(&run(&send_add(json!({"amount": 10}))));
+    site.deploy("script", &importer(&narrow));
+    let refused = site.answer(&put("tally", &*narrow));
+    assert_eq!(reasons(&refused), ["pending-command"]);
+
+    site.deploy("tally", &wide);
+    site.wait_for("/v1/aggregates/tally/a", "/state/total", json!(10));
 }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::cases::{Fixture, assert_problem};
 use crate::modules::access::{by, policy};
 use crate::modules::{
-    Modules as _, SOON, assert_refused, command, each, fixture, put, tally, two_shards,
+    Modules as _, SOON, assert_refused, command, each, fixture, post, put, tally, two_shards,
 };
 
 /// A node with these further sections in its policy and its settings.
@@ -129,4 +129,30 @@ fn a_team_reads_every_contract_and_learns_nothing_else_of_other_modules() {
     let keeping = put("tally?refold=true&keep_rows=true", &*doubling);
     let refused = site.answer(&by("deployer", keeping));
     assert_refused(&refused, 403, "forbidden", "`deploy:reader`");
+}
+
+#[test]
+fn a_section_that_is_newer_than_a_module_keeps_its_messages_and_its_endpoint_from_it() {
+    let provider = Receiver::absent();
+    let mut site = Fixture::with(two_shards);
+    let inboxes = "m.inboxes = {ours: {map: () => []}, theirs: {map: () => []}};";
+    site.deploy(
+        "tally",
+        &tally("tally", &format!("{inboxes} {}", calling("theirs"))),
+    );
+    site.setup = site.setup.clone().with_config(&format!(
+        "[inboxes.ours]\nmodules = ['tally']
+        [inboxes.theirs]\nmodules = ['other']
+        [endpoints.theirs]\nurl = 'http://{}'\nmodules = ['other']\n",
+        provider.address
+    ));
+    site.stop_and_restart();
+    let served = each(&site.get("/v1/inboxes")["inboxes"], "name").to_string();
+    assert!(served.contains("ours"), "{served}");
+    let webhook = site.answer(&post("/v1/inbox/theirs", json!({"id": "1"})));
+    assert_refused(&webhook, 503, "not-ready", "this inbox is configured");
+    wait::until("the call has no endpoint", SOON, || {
+        let codes = each(&site.get("/v1/doctor")["findings"], "code").to_string();
+        codes.contains("endpoint-missing").then_some(())
+    });
 }
