@@ -1,6 +1,7 @@
 //! Where an event came from: its command's metadata, and the version of its module.
 
 use harness::backup::{self, Ran};
+use harness::contracts::importing;
 use harness::erasure::{MARKER, erase_and_start_purge, keeping_copies, places, wait_for_only};
 use harness::http::Request;
 use harness::sse::Stream;
@@ -156,10 +157,18 @@ fn malformed_metadata_fails_only_its_item_and_is_not_quoted() {
 #[test]
 fn effects_take_it_along_within_their_module_and_through_a_restart() {
     let mut site = serving(&["witness"]);
+    let with_all_of = |source: &str, owner: &str| {
+        let contract = site.get(&format!("/v1/modules/{owner}/contract"));
+        importing(source, contract["exports"].as_array().unwrap())
+    };
     let spy = "m.views.stranger_rows.on.witness = m.views.stranger_rows.on.stranger;
         m.views.stranger_rows.onErased.witness = m.views.stranger_rows.onErased.stranger;";
     let stranger = fixture("witness").replace("witness", "stranger");
-    site.deploy("stranger", &patched(&stranger, spy));
+    site.deploy(
+        "stranger",
+        &with_all_of(&patched(&stranger, spy), "witness"),
+    );
+    site.deploy("witness", &with_all_of(&fixture("witness"), "stranger"));
     let targets =
         |id: &str| json!({"to": [{"type": "witness", "id": id}, {"type": "stranger", "id": id}]});
     let run = |id: &str, effect: Value| {

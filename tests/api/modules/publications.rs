@@ -1,6 +1,7 @@
 //! A module's publications, as a pull subscription gets them.
 
 use harness::cases::Fixture;
+use harness::contracts::{importing, parts};
 use harness::erasure::erase_request;
 use serde_json::{Value, json};
 
@@ -68,7 +69,8 @@ fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail
         &fixture("readers").replace("if (text ===", "if (meta ==="),
         more,
     );
-    site.deploy("readers", &fixed);
+    let added = parts(&site.get("/v1/modules/tally/contract"), &["tally"]);
+    site.deploy("readers", &importing(&fixed, &added));
     let mut subjects = each(&site.pull("worker", 3), "subject")
         .as_array()
         .unwrap()

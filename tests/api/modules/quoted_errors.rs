@@ -1,5 +1,6 @@
 //! A module's error is an ordinary failure, even if it quotes the node's own messages.
 
+use harness::contracts::reading;
 use harness::http::Request;
 use serde_json::json;
 
@@ -26,7 +27,8 @@ fn an_upcaster_that_quotes_a_client_makes_ordinary_dead_letters() {
     for (id, text) in PHRASES.iter().enumerate() {
         site.run(&format!("tally/{id}"), "Note", json!({"text": text}));
     }
-    site.deploy("tally", &tally("tally", &[NOTES, QUOTING].concat()));
+    let quoting = tally("tally", &[NOTES, QUOTING].concat());
+    site.deploy("tally", &reading(&quoting, "other"));
 
     let later = site.add("tally/later", 1);
     for view in ["of_one_type", "of_two_types", "of_state"] {

@@ -184,9 +184,9 @@ impl Modules {
             .run()
             .await?;
         let records: Vec<_> = hits.into_iter().map(|hit| hit.record).collect();
-        let (index, texts) =
-            self.loader
-                .propose(before, base + 1, std::slice::from_ref(new))?;
+        let (index, texts) = self
+            .loader
+            .propose(before, base + 1, std::slice::from_ref(new))?;
         let next = self.loader.quiet().load_index(&index, texts, before)?;
         let modules = [&before.active[event.module], &next.active[&new.name]].map(Arc::clone);
         let run = move || {

@@ -4,6 +4,7 @@ const anything = { type: "object" };
 
 export default {
   api: 3,
+  exports: "all",
   aggregates: {
     witness: {
       initial: {},
