@@ -16,7 +16,7 @@ pub struct ClaimSource {
     pub principal: String,
     /// The name of the view's column that holds the claim's value, or a list of values.
     pub value: String,
-    /// The modules that may define the view; empty if the policy does not say. Only a deployment needs it.
+    /// The modules that may define the view; empty if the policy does not say. The node that asks checks it.
     #[serde(skip)]
     pub modules: Vec<String>,
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
+use phalanx_actors::modules::contracts::{Contracts, Kind, PROGRAM, Part};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{ColumnKind, ProjectionDefinition};
 use phalanx_actors::replay::ports::Feed;
@@ -289,9 +290,16 @@ pub struct Served {
     /// The links of each view: name and target.
     pub(crate) view_links: BTreeMap<&'static str, Vec<(String, String)>>,
     views: Vec<Arc<ProjectionDefinition>>,
+    contracts: Arc<Contracts>,
 }
 
 impl Served {
+    /// The module that defines a view; `None` for the program's own.
+    pub(crate) fn module_of(&self, view: &str) -> Option<&str> {
+        let owner = self.contracts.owner(Part::new(Kind::View, view));
+        owner.filter(|it| *it != PROGRAM)
+    }
+
     pub(crate) fn view(&self, name: &str) -> Option<&ProjectionDefinition> {
         self.views.iter().find(|it| it.name == name).map(|it| &**it)
     }
@@ -318,6 +326,7 @@ impl Served {
             Some((definition.name, links.collect::<Vec<_>>()))
         });
         Self {
+            contracts: Arc::clone(types.contracts()),
             revision,
             reasons: Reasons::new(types),
             view_keys: view_keys.collect(),

@@ -10,7 +10,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::cases::{Fixture, assert_problem};
-use crate::modules::access::{by, policy};
+use crate::modules::access::{by, policy, policy_of};
 use crate::modules::{
     Modules as _, SOON, assert_refused, command, each, fixture, post, put, tally, two_shards,
 };
@@ -149,10 +149,41 @@ fn a_section_that_is_newer_than_a_module_keeps_its_messages_and_its_endpoint_fro
     site.stop_and_restart();
     let served = each(&site.get("/v1/inboxes")["inboxes"], "name").to_string();
     assert!(served.contains("ours"), "{served}");
-    let webhook = site.answer(&post("/v1/inbox/theirs", json!({"id": "1"})));
+    let webhook = site
+        .node
+        .send_once(&post("/v1/inbox/theirs", json!({"id": "1"})));
     assert_refused(&webhook, 503, "not-ready", "this inbox is configured");
     wait::until("the call has no endpoint", SOON, || {
         let codes = each(&site.get("/v1/doctor")["findings"], "code").to_string();
         codes.contains("endpoint-missing").then_some(())
     });
+}
+
+#[test]
+fn a_claim_is_not_read_from_a_module_that_a_newer_policy_excludes() {
+    let (directory, mut site) = secured("", "");
+    let view = "m.views.own = {from: 'tally', columns: {total: 'integer'}};";
+    site.ok(&by("deployer", put("tally", tally("tally", view))));
+    site.ok(&by(
+        "root",
+        command("tally/eve", "Add", json!({"amount": 1})),
+    ));
+    for (module, status) in [("tally", 200), ("other", 503)] {
+        let claim = format!(
+            "[claims.own]\nview = 'own'\nprincipal = 'id'\nvalue = 'id'\nmodules = ['{module}']\n"
+        );
+        let eve = policy_of(&[("eve", r#""command:tally/{claim:own}/Add""#)]);
+        fs::write(
+            directory.path().join("policy.toml"),
+            policy() + &eve + &claim,
+        )
+        .unwrap();
+        site.stop_and_restart();
+        let add = by("eve", command("tally/eve", "Add", json!({"amount": 1})));
+        wait::until(module, SOON, || {
+            let answer = site.node.send_once(&add);
+            let is_explained = status == 200 || answer.text().contains("do not list");
+            (answer.status == status && is_explained).then_some(())
+        });
+    }
 }

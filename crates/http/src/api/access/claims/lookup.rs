@@ -194,9 +194,15 @@ async fn look_up(
     principals: Vec<String>,
     known: Option<Heads>,
 ) -> Result<(Heads, ClaimValues), Box<Problem>> {
-    source
-        .check(app.served().view(&source.view))
-        .map_err(not_ready)?;
+    let served = app.served();
+    source.check(served.view(&source.view)).map_err(not_ready)?;
+    // The policy may be newer than the module that it excludes.
+    if let Some(module) = served.module_of(&source.view)
+        && !source.modules.is_empty()
+        && !source.modules.iter().any(|it| it == module)
+    {
+        return Err(not_ready("the claim's `modules` do not list the view's module").into());
+    }
     let heads = match known {
         Some(heads) => heads,
         None => fetch_heads(app).await?,
