@@ -100,8 +100,8 @@ fn the_events_show_the_metadata() {
     send_as(&site, "root", &with("reason=d")).fails(2, "`reason` twice");
     counts(&site, "root", &with("ticket=7"), 0);
     let history = as_root(&site, Request::get("/v1/aggregates/account/a-0/events"));
-    assert_eq!(history["events"][1]["metareason"], "a=b, c");
-    assert_eq!(history["events"][1]["metaticket"], "7");
+    assert_eq!(history[1]["metareason"], "a=b, c");
+    assert_eq!(history[1]["metaticket"], "7");
 }
 
 #[test]
