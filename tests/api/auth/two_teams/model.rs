@@ -42,6 +42,13 @@ pub(super) enum Part {
     View,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Beginning {
+    Alone,
+    /// It takes the place of the topic's former name.
+    AsSuccessor,
+}
+
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Item {
     /// Each version with its shape. Only an event has other versions than 1.
@@ -50,7 +57,9 @@ pub(super) struct Item {
     /// Whether the contract announces that this event begins or ends.
     is_announced: bool,
     /// Whether it announces that the topic's next name takes this one's place.
-    is_replaced: bool,
+    pub(super) is_replaced: bool,
+    /// How the event begins, if the contract announces that.
+    pub(super) beginning: Option<Beginning>,
     /// The item as the node has printed it, for an importer's source. The model does not read it.
     pub(super) printed: Value,
 }
@@ -236,12 +245,26 @@ impl Version {
             (None, _) => false,
         });
         for (part, mut item) in coming {
-            if matches!(part, Part::Event(..)) {
+            if let Part::Event(topic, number) = part {
                 item.is_announced = true;
+                item.beginning = match contract.contains_key(&Part::Event(topic, number - 1)) {
+                    true => Some(Beginning::AsSuccessor),
+                    false => Some(Beginning::Alone),
+                };
                 contract.entry(part).or_insert(item);
             }
         }
         contract
+    }
+
+    /// Whether `next` stops exporting an event of which the other team knows only that it begins.
+    pub(super) fn withdraws_new_event(&self, next: &Self, other: &Self) -> bool {
+        let (given, coming) = (self.contract(), next.contract());
+        other.imports.iter().any(|(part, import)| {
+            import.beginning == Some(Beginning::Alone)
+                && given.contains_key(part)
+                && !coming.contains_key(part)
+        })
     }
 
     /// Judges the deployment of `next` in place of this version, beside the other team's.
@@ -277,7 +300,16 @@ fn judge_imports(importer: &Version, owner: &Version) -> Verdict {
         let Part::Event(topic, number) = part else {
             return fit;
         };
-        let successor = Part::Event(topic, number + 1);
+        let [predecessor, successor] = [number - 1, number + 1].map(|it| Part::Event(topic, it));
+        let is_successor = import.beginning == Some(Beginning::AsSuccessor);
+        let has_neither = |other| !exports.contains_key(&part) && !exports.contains_key(&other);
+        let is_early =
+            exports.contains_key(&predecessor) && !importer.imports.contains_key(&predecessor);
+        if (import.is_replaced && has_neither(successor))
+            || (is_successor && (is_early || has_neither(predecessor)))
+        {
+            return Verdict::Refused;
+        }
         let lacks_successor = import.is_replaced && !importer.imports.contains_key(&successor);
         let is_left_behind = part < owner.live(topic) && !importer.hears(owner, topic);
         let is_exported = owner.exports.contains(&Export::Topic(topic));

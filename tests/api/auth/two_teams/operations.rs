@@ -6,7 +6,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use serde_json::json;
 
 use super::lies::{lie, trespass};
-use super::model::{Contract, Misuse, Verdict, Version};
+use super::model::{Contract, Export, Misuse, Part, Verdict, Version};
 use super::run::{Counted, Run};
 
 /// It gets the team that acts.
@@ -74,12 +74,31 @@ fn announce(run: &mut Run, owner: usize) {
     }
     let mut contract = run.contract(owner, Some(next));
     contract.retain(|part, _| other.imports.contains_key(part) || run.rng.random_bool(0.8));
+    if run.teams[owner].is_present() && contract.values().any(|it| it.is_replaced) {
+        // The importer first tries to do without the former name.
+        let mut hasty = contract.clone();
+        hasty.retain(|_, it| !it.is_replaced);
+        run.deploy(importer, other.importing(hasty));
+    }
     run.deploy(importer, other.importing(contract));
     if run.rng.random_bool(0.15) && run.teams[owner].is_present() {
         roll_back(run, importer);
     }
     if run.deploy(owner, next.clone()) {
         run.count(Counted::AnnouncedChange);
+        withdraw(run, owner);
+    }
+}
+
+/// Tries to stop exporting an event that the other team imports as an announced one.
+fn withdraw(run: &mut Run, owner: usize) {
+    let mut next = run.teams[owner].version.clone();
+    let mut imports = run.teams[1 - owner].version.imports.iter();
+    let announced = imports.find(|(_, it)| it.beginning.is_some());
+    if let Some((&Part::Event(topic, _), _)) = announced
+        && next.exports.remove(&Export::Topic(topic))
+    {
+        run.deploy(owner, next);
     }
 }
 

@@ -180,7 +180,17 @@ impl Run {
         let refolds = next.state != active.state;
         let is_edited = refolds || next.commands != active.commands || next.events != active.events;
         let accepts_loss = self.rng.random_bool(0.75) || is_edited;
-        let verdict = active.judge(&next, &self.teams[1 - team].version, accepts_loss);
+        let (own, other) = (&self.teams[team], &self.teams[1 - team].version);
+        let mut verdict = active.judge(&next, other, accepts_loss);
+        if number.is_none() && active.withdraws_new_event(&next, other) {
+            // The source of a stored version is a rollback too.
+            let source = own.source(&next);
+            let is_stored = own.stored.iter().any(|(_, it)| own.source(it) == source);
+            verdict = verdict.max(match is_stored {
+                true => Verdict::Either,
+                false => Verdict::Refused,
+            });
+        }
         let may_be_pending = self.is_held || active.stops_sending(&next);
         let query = format!("accept_loss={accepts_loss}&refold={refolds}");
         let (request, action) = match number {

@@ -80,13 +80,11 @@ fn a_field_becomes_required_in_three_steps_that_no_rollback_skips() {
 
 #[test]
 fn an_event_is_renamed_once_its_importer_handles_both_names() {
-    let renamed = tally(
-        "tally",
-        "t.events.Counted = t.events.Added;
+    let rename = "t.events.Counted = t.events.Added;
         t.events.Added = {schema: t.events.Counted.schema, replace: (data) => [{type: 'Counted', data}]};
         t.commands.Add.decide = (_state, data) => [{type: 'Counted', data}];
-        delete m.views; delete m.publications;",
-    );
+        delete m.views; delete m.publications;";
+    let renamed = tally("tally", rename);
     let reader = |handlers: &str| {
         format!(
             "const sum = (data, {{id}}, rows) => rows.put({{id, total: (rows.get(id)?.total ?? 0) + data.amount}});
@@ -100,21 +98,49 @@ fn an_event_is_renamed_once_its_importer_handles_both_names() {
     site.add("tally/a", 5);
     assert_in_use(&site, &put("tally", &*renamed), "--next FILE");
 
-    let next = printed(&site, &["tally", "--next"], &renamed);
-    let next = parts(&next, &["Added", "Counted"]);
+    let contract = printed(&site, &["tally", "--next"], &renamed);
+    let next = parts(&contract, &["Added", "Counted"]);
     assert_in_use(
         &site,
         &put("reader", importing(&old, &next)),
         "but not `Counted`",
     );
+    let new_only = importing(&reader("Counted: sum"), &parts(&contract, &["Counted"]));
+    assert_in_use(&site, &put("reader", &*new_only), "but not `Added`");
     site.deploy(
         "reader",
         &importing(&reader("Added: sum, Counted: sum"), &next),
     );
     site.wait_for("/v1/views/sums/a", "/total", json!(5));
     site.deploy("tally", &renamed);
+    let private = tally("tally", &format!("{rename} delete m.exports;"));
+    assert_in_use(&site, &put("tally", private), "exports neither");
+
+    site.deploy("reader", &new_only);
+    let back = site.answer(&activate("tally", 1));
+    assert_refused(&back, 409, "module-incompatible", "but not `Added`");
     site.add("tally/a", 3);
     site.wait_for("/v1/views/sums/a", "/total", json!(8));
+}
+
+#[test]
+fn only_a_rollback_withdraws_an_event_whose_beginning_was_announced() {
+    const READER: &str = "export default {api: 3, views: {seen: {key: 'id', columns: {id: 'text'}, on: {tally: {Added() {}}}}}};";
+    let site = serving(&[]);
+    let announce = |next: &str| {
+        let contract = printed(&site, &["tally", "--next"], next);
+        site.deploy("reader", &importing(READER, &parts(&contract, &["Added"])));
+    };
+    let (exporting, private) = (fixture("tally"), tally("tally", "m.exports = {};"));
+    site.deploy("tally", &tally("tally", "delete m.exports;"));
+    announce(&exporting);
+    site.deploy("tally", &exporting);
+    assert_in_use(&site, &put("tally", &*private), "--next FILE");
+    site.ok(&activate("tally", 1));
+
+    site.ok(&activate("tally", 2));
+    announce(&private);
+    site.deploy("tally", &private);
 }
 
 #[test]
