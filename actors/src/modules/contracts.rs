@@ -196,6 +196,9 @@ pub struct Item {
     /// The events that are about to take this one's place.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced_by: Vec<String>,
+    /// Set if this event is about to begin: the events whose place it takes, which may be none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<Vec<String>>,
 }
 
 /// One form of an export's data.

@@ -37,6 +37,7 @@ impl Offers<'_> {
             rejections,
             is_optional: false,
             replaced_by: Vec::new(),
+            replaces: None,
         });
     }
 

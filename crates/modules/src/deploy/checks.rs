@@ -196,6 +196,7 @@ impl Modules {
                     next,
                     revision.types.contracts(),
                     types.contracts(),
+                    |module| (versions.iter()).any(|it| it.name == module && it.known.is_some()),
                 ));
             }
             Err(LoadError::Conflicts(conflicts)) => {

@@ -1,7 +1,8 @@
 //! The rule between an import and its export, which every deployment and rollback of either side must keep: the owner
 //! accepts every body that the import allows, and the import describes whatever the owner gives.
 //!
-//! That an import has an export at all is a condition of every revision, so `Revisions::assemble` checks it.
+//! That an import has an export at all is a condition of every revision, so `Revisions::assemble` checks it. The
+//! exception is an event whose beginning or end a contract announces.
 
 pub(crate) mod next;
 
@@ -22,8 +23,13 @@ pub(super) fn remedy(importer: &str, owner: &str) -> String {
 }
 
 /// Returns a reason for each breach between a module that is being deployed and any other. `active` has the exports
-/// before the deployment.
-pub(super) fn check(next: &Installed, contracts: &Contracts, active: &Contracts) -> Vec<Reason> {
+/// before the deployment. `is_restored` says whether a module returns to a stored version.
+pub(super) fn check(
+    next: &Installed,
+    contracts: &Contracts,
+    active: &Contracts,
+    is_restored: impl Fn(&str) -> bool,
+) -> Vec<Reason> {
     let mut reasons = Vec::new();
     for (importer, manifest) in next.manifests() {
         for import in manifest.needed_imports() {
@@ -43,7 +49,12 @@ pub(super) fn check(next: &Installed, contracts: &Contracts, active: &Contracts)
             let is_binding = next.is_deployed(importer) || active.export(part).is_some();
             let unhandled = unhandled_successor(importer, manifest, import, next, contracts)
                 .filter(|_| is_binding);
-            let details = detail.into_iter().chain(unhandled);
+            let early = unhandled_predecessor(importer, manifest, import, contracts);
+            let is_present = contracts.owner(part).is_some() || next.module(owner).is_some();
+            let is_withdrawn = active.export(part).is_some() && !is_restored(owner);
+            let missing = missing_event(importer, owner, import, contracts, is_withdrawn)
+                .filter(|_| is_present);
+            let details = [detail, unhandled, early, missing].into_iter().flatten();
             reasons.extend(details.map(|it| ReasonCode::InUse.because(it)));
         }
     }
@@ -88,21 +99,77 @@ fn unhandled_successor(
     let mut successors = declared
         .map(|it| it.replaced_by.clone())
         .unwrap_or_default();
-    successors.retain(|it| {
-        contracts
-            .export(Part::member(Kind::Event, kind, it))
-            .is_some()
-    });
+    successors.retain(|it| exports_event(contracts, kind, it));
     successors.extend_from_slice(&import.replaced_by);
-    let successor = manifest.readers().find_map(|(_, reader)| {
-        let source = reader.source(kind).filter(|it| it.handles(event))?;
-        successors.iter().find(|it| !source.handles(it))
-    })?;
+    let successor = first_unhandled(manifest, import, &successors)?;
     Some(format!(
         "the module `{importer}` handles {}, but not `{successor}`, which takes its place; give each of its readers \
          handlers for both",
         import.part()
     ))
+}
+
+/// Finds a view or a publication that handles an announced event, but not an exported one whose place that takes.
+fn unhandled_predecessor(
+    importer: &str,
+    manifest: &Manifest,
+    import: &Item,
+    contracts: &Contracts,
+) -> Option<String> {
+    let mut predecessors = import.replaces.clone()?;
+    predecessors.retain(|it| exports_event(contracts, &import.subject, it));
+    let predecessor = first_unhandled(manifest, import, &predecessors)?;
+    Some(format!(
+        "the module `{importer}` handles {}, but not `{predecessor}`, which its owner gives in its place; give each of \
+         its readers handlers for both",
+        import.part()
+    ))
+}
+
+/// The first of `others` that some reader of the imported event does not handle.
+fn first_unhandled<'a>(
+    manifest: &Manifest,
+    import: &Item,
+    others: &'a [String],
+) -> Option<&'a String> {
+    manifest.readers().find_map(|(_, reader)| {
+        let source = (reader.source(&import.subject)).filter(|it| it.handles(&import.member))?;
+        others.iter().find(|it| !source.handles(it))
+    })
+}
+
+/// Describes why an importer cannot do without an announced event that is not exported. Of a renamed event, one name must
+/// be. One that has begun may not be withdrawn by a new version, which `is_withdrawn` says.
+fn missing_event(
+    importer: &str,
+    owner: &str,
+    import: &Item,
+    contracts: &Contracts,
+    is_withdrawn: bool,
+) -> Option<String> {
+    let part = import.part();
+    let predecessors = import.replaces.iter().flatten();
+    let others = Vec::from_iter(predecessors.chain(&import.replaced_by));
+    let has_other = (others.iter()).any(|it| exports_event(contracts, &import.subject, it));
+    if contracts.export(part).is_some() || has_other {
+        return None;
+    }
+    let cause = match others.first() {
+        Some(other) => format!("or `{other}` in its place, but `{owner}` exports neither"),
+        None if is_withdrawn && import.replaces.is_some() => {
+            format!("which `{owner}` would stop exporting")
+        }
+        None => return None,
+    };
+    Some(format!(
+        "the module `{importer}` imports {part}, {cause}; {}",
+        remedy(importer, owner)
+    ))
+}
+
+fn exports_event(contracts: &Contracts, aggregate_type: &str, event: &str) -> bool {
+    let part = Part::member(Kind::Event, aggregate_type, event);
+    contracts.export(part).is_some()
 }
 
 /// Refuses to give a name to another owner than the absent one that a module imports it from. `active` has the owners

@@ -41,10 +41,13 @@ impl NextContract {
             }
             contract.items.push(item);
         }
-        contract.items.extend(added.into_iter().map(|it| Item {
-            is_optional: true,
-            ..it
-        }));
+        for mut new in added {
+            let replaced = (contract.items.iter())
+                .filter(|old| old.subject == new.subject && old.replaced_by.contains(&new.member));
+            new.replaces = Some(replaced.map(|old| old.member.clone()).collect());
+            new.is_optional = true;
+            contract.items.push(new);
+        }
         contract
     }
 }
