@@ -128,6 +128,7 @@ fn rejections_failures_and_wrong_requests_have_their_exit_codes() {
 
     let reused = counts(&site, "root", &["Deposit", FIVE, "--key", "fee"], 1);
     assert_eq!(reused, json!({"failed: idempotency-key-reused": 3}));
+    send_as(&site, "root", &["Deposit", FIVE, "--key", "fee"]).fails(1, "another caller");
     let unknown = counts(&site, "root", &["Depose", "--key", "new"], 2);
     assert_eq!(unknown, json!({"unfinished": 3}));
     let cases: [(&[&str], i32, &str); 5] = [

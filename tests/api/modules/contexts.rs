@@ -144,6 +144,8 @@ fn a_reader_needs_its_import_and_that_needs_its_export() {
 
     site.deploy("tally", &tally("tally", "delete m.exports;"));
     assert_eq!(site.get("/v1/modules/tally/contract")["exports"], json!([]));
+    let private = site.answer(&put("script", patched(&fixture("script"), linking)));
+    assert_refused(&private, 422, "module-invalid", "`tally` must export it");
     for source in importers {
         assert_in_use(
             &site,

@@ -67,6 +67,9 @@ fn a_history_shows_what_was_written_and_marks_what_was_upcast() {
     let words = ["entity", "history", "tally/a", "--stored"];
     let table = Ran::asking(site.node.address, &words).ok();
     assert!(table.contains(r#"{"amount":900}"#), "{table}");
+    assert!(!table.contains("UPCAST FROM"), "{table}");
+    let table = Ran::asking(site.node.address, &words[..3]).ok();
+    assert!(table.contains("UPCAST FROM"), "{table}");
     let unclear = Request::get(&STORED.replace("true", "yes"));
     assert_problem(&site.answer(&unclear), 400, "invalid-query");
 }
