@@ -190,6 +190,11 @@ impl Arguments {
         if let Err(error) = sent {
             return self.refused(&error);
         }
+        if outcomes.contains_key(&Outcome::Failed("idempotency-key-reused".to_owned())) {
+            output::message(
+                &"another caller, command or body has used this --key; to resume, repeat that run with its token",
+            );
+        }
         // The worst outcome sorts last.
         match outcomes.keys().next_back() {
             Some(Outcome::Failed(_) | Outcome::Unfinished) => {
@@ -241,6 +246,10 @@ impl Arguments {
     ) -> Result<(), RequestError> {
         let total = pending.len();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+        let hint = match self.dry_run {
+            true => "",
+            false => " (a second run resumes)",
+        };
         let mut size = 1;
         while !pending.is_empty() {
             let before = pending.len();
@@ -248,10 +257,10 @@ impl Arguments {
             let (finished, done) = (before - pending.len(), total - pending.len());
             line.show(&match line.is_terminal() {
                 true => format!(
-                    "{} {done} of {total}",
+                    "{} {done} of {total}{hint}",
                     bar(100.0 * done as f64 / total as f64)
                 ),
-                false => format!("{done} of {total}"),
+                false => format!("{done} of {total}{hint}"),
             });
             if finished > 0 {
                 backoff.reset();

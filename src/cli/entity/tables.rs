@@ -34,10 +34,14 @@ pub(crate) fn state(answer: &Value) -> Option<String> {
 pub(crate) fn history(page: &Value, next: Option<u64>) -> Option<String> {
     let events = page.as_array()?;
     let mut text = String::new();
-    // Show the occurrence time and principal only if some event has them.
-    let optional = [("occurredat", "HAPPENED"), ("authid", "BY")]
-        .into_iter()
-        .filter(|(name, _)| events.iter().any(|event| !event[*name].is_null()));
+    // Show these columns only if some event has them.
+    let optional = [
+        ("occurredat", "HAPPENED"),
+        ("authid", "BY"),
+        ("storedversion", "UPCAST FROM"),
+    ]
+    .into_iter()
+    .filter(|(name, _)| events.iter().any(|event| !event[*name].is_null()));
     // Each key of any event's metadata gets a column.
     let mut keys: BTreeMap<&str, String> = BTreeMap::new();
     for name in (events.iter().filter_map(Value::as_object)).flat_map(|event| event.keys()) {

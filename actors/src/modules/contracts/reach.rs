@@ -30,6 +30,18 @@ pub enum NotImported {
         /// Its place in its owner's contract.
         path: String,
     },
+    /// Its owner does not export it.
+    #[error(
+        "{part} is not imported, and `{owner}` must export it first; then add `{path}` to `imports`"
+    )]
+    Private {
+        /// What is used.
+        part: String,
+        /// Who owns it.
+        owner: String,
+        /// The place that it would have in its owner's contract.
+        path: String,
+    },
     /// Nobody owns it.
     #[error(
         "there is no {noun} `{name}` in the module or its imports; if another module exports it, add `{path}` to `imports`"
@@ -117,7 +129,13 @@ impl Manifest {
         let mut imports = self.imports.iter();
         let related = imports.find(|it| part.shares_subject(it.part()));
         let owner = (contracts.owner(part)).or(related.map(|it| it.module.as_str()));
+        let is_private = contracts.owner(part).is_some() && contracts.export(part).is_none();
         Err(match owner {
+            Some(owner) if is_private => NotImported::Private {
+                part: brief(part.to_string()),
+                owner: owner.to_owned(),
+                path: brief(part.path_in(owner)),
+            },
             Some(owner) => NotImported::Foreign {
                 part: brief(part.to_string()),
                 path: brief(part.path_in(owner)),
