@@ -30,7 +30,7 @@ pub(super) enum Action {
     BackUp,
     /// Puts data and backup back from a snapshot of their disk.
     RollBack,
-    /// Puts only the data back, so that it no longer fits the backup.
+    /// Puts only the data back, is refused because it no longer fits the backup, and undoes that.
     RollBackData,
     /// Restores the backup to before a command.
     Restore,
@@ -68,8 +68,6 @@ struct Excuses {
     separation: bool,
     /// Both clusters may serve.
     two_serve: bool,
-    /// The source's backup fails.
-    failing_backup: bool,
     /// The standby may have copied a seal.
     seal: bool,
 }
@@ -184,12 +182,7 @@ impl World {
             Action::RollBack if has_backup => {
                 self.roll_back(&[self.data_dir(), self.source.store()])
             }
-            Action::RollBackData if has_backup && runs(&self.standby) && !self.excuses.refusal => {
-                self.roll_back(&[self.data_dir()]);
-                self.excuses.failing_backup = true;
-                // A source that is lost before it has noticed cannot warn anybody.
-                (self.standby).status_when(|it| it["findings"][0]["code"] == "diverged");
-            }
+            Action::RollBackData if has_backup => self.try_older_data(),
             Action::Restore if has_backup && !self.excuses.refusal => self.restore(),
             Action::Refound if !self.excuses.separation => self.refound(),
             Action::DeleteBackup => self.delete_backup(),
@@ -221,7 +214,7 @@ impl World {
     }
 
     fn has_backup(&self) -> bool {
-        self.source_serves && !self.excuses.separation && !self.excuses.failing_backup
+        self.source_serves && !self.excuses.separation
     }
 
     fn next(&mut self) -> i64 {
@@ -309,6 +302,25 @@ impl World {
         self.source.restart();
     }
 
+    fn try_older_data(&mut self) {
+        let data = self.data_dir();
+        let older = data.with_extension("older");
+        self.source.kill();
+        tools::run(Command::new("cp").arg("-a").arg(&data).arg(&older));
+        self.source.restart();
+        self.write();
+        self.back_up();
+        self.source.kill();
+        let mut refused = self.source.cluster.setups[0]
+            .clone()
+            .data_in(&older)
+            .spawn();
+        assert!(refused.wait_ready(SOON).is_err());
+        assert!(refused.log().contains("older than its backup"));
+        delete(&older);
+        self.source.restart();
+    }
+
     fn restore(&mut self) {
         let name = self.point();
         self.write_and_abandon();
@@ -327,7 +339,6 @@ impl World {
             world.source.restart();
             world.open_accounts();
         });
-        self.excuses.failing_backup = false;
         self.abandoned.push(std::mem::take(&mut self.history));
         self.write();
         self.point();
