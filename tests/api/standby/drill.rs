@@ -34,6 +34,7 @@ const ABOUT_ITSELF: &[&str] = &[
     "/v1/inboxes",
     "/v1/modules",
     "/v1/modules/{module}",
+    "/v1/modules/{module}/contract",
     "/v1/modules/{module}/versions/{version}",
     "/v1/projections",
     "/v1/projections/{projection}",

@@ -174,7 +174,8 @@ fn metadata_fields_of_a_later_release_are_skipped() {
         codec::append(out, &head)?;
         codec::append_sized_behind(out, &[], "one")?;
         codec::append_sized_behind(out, &[], "two")?;
-        codec::append_sized_behind(out, &[], &(ADA, "and more", 7_u64))?;
+        let known = (ADA, None::<[u8; 16]>, "");
+        codec::append_sized_behind(out, &[], &(known, "and more", 7_u64))?;
         STATE.append(out);
         Ok(())
     });
