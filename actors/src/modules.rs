@@ -13,8 +13,6 @@ mod effects;
 mod fences;
 mod formers;
 mod inboxes;
-#[doc(hidden)]
-pub mod listings;
 pub mod manifest;
 mod module;
 mod names;

@@ -2,6 +2,8 @@
 //! import is a copy of one of its items.
 
 mod exports;
+#[doc(hidden)]
+pub mod listings;
 mod made;
 mod reach;
 mod schemas;

@@ -20,10 +20,10 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 
 pub use self::conflicts::Conflict;
 use super::calls::Endpoints;
+use super::contracts::listings::{Listing, Resource};
 use super::contracts::{self, Contracts, Item};
 use super::fences::Fences;
 use super::formers::Formers;
-use super::listings::{Listing, Resource};
 use super::module::Module;
 use super::readers::view::{CodeSource, ViewCode};
 

@@ -2,6 +2,8 @@
 //!
 //! An index requires data format 4 only if it links to a page of archived versions.
 
+pub(super) mod activations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,7 +12,7 @@ use phalanx_actors::modules::ViewVersion;
 use phalanx_actors::modules::manifest::{ColumnManifest, Manifest, ViewManifest};
 use serde::{Deserialize, Serialize};
 
-use super::activations::{Activations, Row};
+use self::activations::{Activations, Row};
 
 /// How many predecessors of a module's active version are remembered.
 const MAX_LINEAGE: usize = 100;

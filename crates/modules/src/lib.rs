@@ -15,7 +15,6 @@
     reason = "items are public only for use by other Phalanx crates"
 )]
 
-mod activations;
 mod background;
 mod comparison;
 mod compatibility;

@@ -16,9 +16,9 @@ use phalanx_actors::modules::{
 use phalanx_base::settings::ModuleSettings;
 use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Output, Program, RUNTIME};
 
-use super::activations::Row;
 use super::deadline::Deadline;
 use super::error::LoadError;
+use super::index::activations::Row;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
 use super::logs::LogBuffer;
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use phalanx_actors::modules::contracts::listings::{Listing, Resource};
 use phalanx_actors::modules::contracts::{Kind, Part};
-use phalanx_actors::modules::listings::{Listing, Resource};
 use phalanx_actors::modules::manifest::Manifest;
 use phalanx_base::claim_source::ClaimSource;
 use phalanx_base::settings::Settings;

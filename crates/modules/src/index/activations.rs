@@ -8,41 +8,41 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::error::LoadError;
+use crate::error::LoadError;
 
 /// How many activations a page holds.
 const PAGE_LENGTH: usize = 64;
 
 /// A revision, the version that it activated, and the time in Unix milliseconds. Release 0.6.0 recorded no time.
-pub(super) type Row = (u64, u64, Option<i64>);
+pub(crate) type Row = (u64, u64, Option<i64>);
 
 /// A module's activations, oldest first.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Activations {
+pub(crate) struct Activations {
     /// The hashes of the pages. They are loaded with the active sources.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) pages: Vec<String>,
+    pub(crate) pages: Vec<String>,
     /// Those after the pages. Empty only in an index of release 0.6.0 or earlier.
-    pub(super) recent: Vec<Row>,
+    pub(crate) recent: Vec<Row>,
     /// The revision with which a type came from another module.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) adopted: BTreeMap<String, u64>,
+    pub(crate) adopted: BTreeMap<String, u64>,
 }
 
 impl Activations {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.recent.is_empty()
     }
 
     /// Sets the time of the newest activation.
-    pub(super) fn date(&mut self, time: Timestamp) {
+    pub(crate) fn date(&mut self, time: Timestamp) {
         if let Some((_, _, time_ms)) = self.recent.last_mut() {
             *time_ms = Some(time.as_millisecond());
         }
     }
 
     /// Moves a full page out of `recent`, if there is one. `store` keeps a text, and returns its hash.
-    pub(super) fn archive(
+    pub(crate) fn archive(
         &mut self,
         store: impl FnOnce(String) -> String,
     ) -> serde_json::Result<()> {
@@ -54,7 +54,7 @@ impl Activations {
     }
 
     /// The activations in the pages. `text` looks up a hash.
-    pub(super) fn archived(
+    pub(crate) fn archived(
         &self,
         mut text: impl FnMut(&str) -> Result<Arc<str>, LoadError>,
     ) -> Result<Vec<Row>, LoadError> {

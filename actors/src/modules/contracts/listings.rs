@@ -1,7 +1,7 @@
 //! Which modules the settings allow to use an endpoint, an inbox or a view.
 
-use super::contracts::{Kind, Part};
-use super::manifest::Manifest;
+use super::{Kind, Part};
+use crate::modules::manifest::Manifest;
 
 /// What a section gives to the module that uses its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
