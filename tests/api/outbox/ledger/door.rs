@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use harness::cluster::SOON;
+use harness::wait;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
@@ -15,7 +17,10 @@ impl Door {
     pub(super) fn open(address: SocketAddr, server: SocketAddr) -> Self {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_io().build().unwrap();
-        let listener = runtime.block_on(TcpListener::bind(address)).unwrap();
+        // A child that another thread has forked holds the former door's socket until it execs.
+        let listener = wait::until("the address is free", SOON, || {
+            runtime.block_on(TcpListener::bind(address)).ok()
+        });
         runtime.spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 tokio::spawn(relay(client, server));
