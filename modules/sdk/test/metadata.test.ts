@@ -29,8 +29,12 @@ const Both = defineTransaction({ own: witness, other: witness }, {
   participants: () => [{ type: "own", id: "p!a" }, { type: "other", id: "p!a" }],
   decide: () => [{ send: "own", id: "p!a", command: "See" }, { send: "other", id: "p!a", command: "See" }],
 });
+/** A part of a contract, with any data. */
+const part = (module: string, kind: string, subject: string, member: string) => ({ module, kind, subject, member, forms: [{ version: 1, schema: {} }] });
 const first = defineModule({
   api: 3,
+  exports: "all",
+  imports: [part("second", "command", "other", "See")] as unknown as [],
   aggregates: { own: witness },
   transactions: { Both: Both as never },
   inboxes: { hook: { id: (body) => body.id, map: (body) => [{ send: "own", id: "a", command: "See", metadata: body.metadata }] } },
@@ -38,6 +42,8 @@ const first = defineModule({
 });
 const second = defineModule({
   api: 3,
+  exports: "all",
+  imports: [part("first", "event", "own", "Seen")] as unknown as [],
   aggregates: { other: witness },
   views: { spy: { key: "id", columns: { id: "text", seen: "text" }, on: { own: { Seen: (_data: unknown, meta: any, rows: any) => rows.put({ id: meta.id, seen: shown(meta.metadata) }) } } as never } },
 });
