@@ -8,6 +8,7 @@ mod members;
 mod overtaken;
 mod presentation;
 mod sent_transactions;
+mod slow_code;
 mod stores;
 mod typescript;
 mod unknown_names;
