@@ -69,7 +69,10 @@ impl CommandModel {
         Ok(prepared.await?.streams().to_vec())
     }
 
-    fn needs_module(&self, transaction: &str) -> bool {
+    /// Whether a transaction of this name is a module's, so that preparing it may block the task.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_module(&self, transaction: &str) -> bool {
         self.compiled_types().transaction(transaction).is_none()
     }
 

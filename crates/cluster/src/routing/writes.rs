@@ -11,6 +11,7 @@ use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelop
 use phalanx_actors::runtime::types::InvalidTransaction;
 use phalanx_base::telemetry::trace::SpanKind;
 use serde::Serialize;
+use tokio::task::JoinSet;
 
 use super::calls::internal;
 use super::forwarding::{ForwardingAttempts, Span};
@@ -205,6 +206,7 @@ impl Router {
         stream: &StreamName,
         mut write: Write,
     ) -> OperationResult {
+        let is_forwarded = kind == SpanKind::Server;
         let span = self.start_span("commit", kind, stream, &mut write);
         let model = &self.0.model;
         let result = match write {
@@ -214,7 +216,7 @@ impl Router {
             }
             // Boxed to keep a command's future small.
             Write::Transaction(transaction) => {
-                match Box::pin(model.transact(term, transaction)).await {
+                match Box::pin(transact(model, is_forwarded, term, transaction)).await {
                     TransactionAnswer::Failed(failure) => Err(failure),
                     answer => Ok(Reply::Transaction(Box::new(answer))),
                 }
@@ -224,6 +226,29 @@ impl Router {
             spans::record(&mut span, &result);
         }
         result
+    }
+}
+
+/// Runs a transaction. A module's blocks its task while an engine names the participants. So a forwarded one gets a
+/// task of its own, because that of its connection must answer keepalive pings and other calls.
+async fn transact(
+    model: &CommandModel,
+    is_forwarded: bool,
+    term: Option<u64>,
+    transaction: TransactionEnvelope,
+) -> TransactionAnswer {
+    if !is_forwarded || !transaction.name().is_some_and(|it| model.needs_module(it)) {
+        return model.transact(term, transaction).await;
+    }
+    // Dropping the set aborts the task.
+    let (mut task, model) = (JoinSet::new(), model.clone());
+    task.spawn(async move { model.transact(term, transaction).await });
+    match task.join_next().await {
+        Some(Ok(answer)) => answer,
+        Some(Err(_)) | None => {
+            let detail = "the transaction's task ended without an answer";
+            TransactionAnswer::Failed(Failure::new(FailureKind::OutcomeUnknown, detail))
+        }
     }
 }
 
