@@ -68,6 +68,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     });
     let mut batch = object(&[], fields);
     batch["additionalProperties"] = false.into();
+    batch["examples"] = json!([{"commands": []}]);
     vec![
         Endpoint::post("/v1/commands", answer)
             .access(Permission::PerCommand, NodeRole::Gateway)
