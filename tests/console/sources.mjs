@@ -11,7 +11,8 @@ const MODULE = readFileSync(new URL("../api/outbox/sources/inboxes.js", import.m
 
 for (const id of ["a", "b"]) await command(`account/${id}`, "OpenAccount", { owner: id, currency: "EUR" });
 const { exports } = await ask("GET", "/v1/modules/rust/contract");
-await ask("PUT", "/v1/modules/bank", MODULE.replace("api: 3,", () => `api: 3, imports: ${JSON.stringify(exports)},`), "text/javascript");
+const bank = MODULE.replace("api: 3,", () => `api: 3, imports: ${JSON.stringify(exports)},`);
+await ask("PUT", "/v1/modules/bank", bank, "text/javascript");
 await until("two messages are parked", async () => (await ask("GET", "/v1/sources/bank")).parked === 2);
 
 await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerating, look }) => {
@@ -29,7 +30,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
   await tolerating([409, 503], async () => {
     await press("Retry all");
     await see(/2 messages stayed parked.*not a number/);
-    await ask("PUT", "/v1/modules/bank", MODULE.replace("acceptsText = false", "acceptsText = true"), "text/javascript");
+    await ask("PUT", "/v1/modules/bank", bank.replace("acceptsText = false", "acceptsText = true"), "text/javascript");
     await ask("POST", "/v1/sources/bank/parked/0-1/retry");
   });
   await card("Parked messages").getByText("0-1", { exact: true }).waitFor({ state: "detached" });
