@@ -40,6 +40,7 @@ mod http {
         pub(crate) mod h2_streams;
         pub(crate) mod headers;
         pub(crate) mod limits;
+        pub(crate) mod metadata;
         pub(crate) mod query;
         pub(crate) mod time;
         pub(crate) mod timer;
