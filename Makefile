@@ -113,7 +113,7 @@ ORACLE_SEEDS ?= 50
 TEAM_SEEDS ?= 100
 .PHONY: soak
 soak: setup ## Simulate many more clusters, and check the views and modules of real ones: make soak SEEDS=20000 ORACLE_SEEDS=200 TEAM_SEEDS=500 FIRST=1
-	PHALANX_SEEDS=$(SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test \
+	TEST_BUILD=release PHALANX_SEEDS=$(SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test \
 		--test simulation no_seed_breaks_a_promise -- --exact --nocapture
 	PHALANX_ORACLE_SEEDS=$(ORACLE_SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test --test cluster views::oracle
 	PHALANX_TEAM_SEEDS=$(TEAM_SEEDS) PHALANX_SEED=$(FIRST) .ci/test --test api auth::two_teams
