@@ -53,6 +53,13 @@ async fn nobody_gets_a_shard_that_could_not_lead_it_now() {
     assert!(matches!(refused, MoveError::Elsewhere { leader: 3, .. }));
 }
 
+#[tokio::test]
+async fn a_leader_that_is_elected_again_has_not_moved() {
+    let house = house(ALL_THERE, &[(2, 0), (3, 0)], Some(1));
+    let refused = house.manager.transfer(0, 2).await.unwrap_err();
+    assert_eq!(refused, MoveError::TooSlow { shard: 0, to: 2 });
+}
+
 /// Removing the leader's replica transfers leadership, if necessary to a drained node. Otherwise that replica could
 /// never be removed.
 #[tokio::test(start_paused = true)]

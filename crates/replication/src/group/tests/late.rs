@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 
 use futures_util::StreamExt as _;
-use openraft::raft::{AppendEntriesRequest, AppendResult, ConflictHint, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, ConflictHint, VoteRequest, VoteResponse};
 use phalanx_actors::replay::ports::Clock;
 use phalanx_net::handshake::PROTOCOL_MAX;
 use phalanx_net::rpc::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
@@ -284,7 +284,7 @@ async fn a_newcomer_that_has_confirmed_nothing_gets_no_vote_though_the_log_is_sh
     assert!(group.raft.voter_ids().eq([1, 2, 3]));
 }
 
-/// The late response also acknowledges the commit notice, which was made later.
+/// The late response must not count for the commit notice, which was made later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_answer_renews_no_lease() {
     let script = Script::new([2, 3]);
@@ -335,7 +335,7 @@ async fn the_index_is_read_after_an_answer_to_a_later_request() {
     group.shutdown().await;
 }
 
-/// The responses to the entries also acknowledge commit notices that were made after the read began.
+/// The responses to the entries must not count for commit notices that were made after the read began.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_among_writes_waits_for_its_own_answer() {
     let script = Script::new([2, 3]);
@@ -363,6 +363,39 @@ async fn a_read_among_writes_waits_for_its_own_answer() {
     });
     assert!(leads);
     group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_has_denied_a_vote_still_serves_reads() {
+    let (group, term, _dir) = leader_of(&Script::new([2, 3]), ReadMode::Lease).await;
+    let request = VoteRequest::new(RaftVote::new(term + 1, 2), None);
+    let request = wire::vote_ask_to_bytes(SHARD, &request).unwrap();
+    let answer = group.vote(&request[4..]).await.unwrap();
+    assert!(!wire::vote_answer_from_bytes(&answer).unwrap().vote_granted);
+    wait_until_confirmed(&group, term).await;
+    group.shutdown().await;
+}
+
+/// A task that waited for the answer would keep the journal open.
+#[tokio::test]
+async fn a_stopped_group_waits_for_no_follower() {
+    let script = Script::new([2, 3]);
+    let options = GroupOptions {
+        election_timeout_max_ms: 60_000,
+        ..first_of_three(ReadMode::Lease)
+    };
+    let (group, term, _dir) = leader_with(&script, options).await;
+    script.0[&3].hold();
+    let records = vec![record(1)].into();
+    group.propose(term, Batch { records }, Box::new(drop)).await;
+    let _never_sent = script.0[&3].take_held().await;
+    let network = Arc::downgrade(&group.peers);
+    group.shutdown().await;
+    drop(group);
+    eventually("its tasks end", || {
+        (network.strong_count() == 0).then_some(())
+    })
+    .await;
 }
 
 /// Heartbeats and other shards' small commands bypass large entries.
