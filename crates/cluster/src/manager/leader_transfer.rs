@@ -367,6 +367,8 @@ impl LeaderTransfer {
         let newer = news.wait_for(|known| known.is_after(led.term));
         match tokio::time::timeout(TRANSFER_TIMEOUT, newer).await {
             Ok(Ok(known)) => match known.leader {
+                // A leader campaigns again if nobody takes over.
+                Some(leader) if leader == from => Err(MoveError::TooSlow { shard, to }),
                 // Another voter may have won the election; leadership has still moved.
                 Some(to) => Ok(moved(to, known.term)),
                 None => Err(MoveError::NoLeader { shard }),
