@@ -40,6 +40,7 @@ use tokio::time::Instant;
 
 use self::candidacy::Candidacy;
 use self::service::RaftCallError;
+use self::status::Role;
 use self::vote_floor::VoteFloor;
 use super::election::lease::{LeaderLease, LeaseGrant, LeaseTime};
 use super::election::vote_guard::VoteGuard;
@@ -114,6 +115,8 @@ pub struct Group {
     journal: Journal,
     peers: Arc<dyn Peers>,
     leader_lease: Arc<LeaderLease>,
+    /// See [`Network::has_stopped`].
+    has_stopped: watch::Sender<bool>,
     /// The latest time at which a lease that this node granted before its restart can expire; see [`Group::vote`].
     promised_until: Instant,
     candidacy: Candidacy,
@@ -201,6 +204,7 @@ impl Group {
             batching,
             response_timeout,
         );
+        let has_stopped = network.has_stopped.clone();
         let raft = ShardRaft::new(options.node_id, Arc::new(config), network, log, index)
             .await
             .map_err(|error| failed(error.to_string()))?;
@@ -218,6 +222,7 @@ impl Group {
             journal,
             peers,
             leader_lease,
+            has_stopped,
             promised_until: if initialized { now + lease } else { now },
             candidacy,
             vote_floor: VoteFloor::new(is_copy),
@@ -266,7 +271,7 @@ impl Group {
         let me = self.options.node_id;
         let voters: BTreeSet<NodeId> = self.raft.voter_ids().collect();
         if voters == BTreeSet::from([me]) && !self.candidacy.is_obsolete(membership) {
-            // The only voter has granted no lease, and can campaign at once.
+            // The only voter has granted no lease, so it need not wait for one.
             self.candidacy.expire_lease_promises(&self.raft);
             return Ok(());
         }
@@ -319,25 +324,21 @@ impl Group {
 
     /// Notifies the shard's actor whenever this node gains or loses leadership, until the group is shut down.
     pub async fn watch(self: Arc<Self>, shard: ShardHandle) {
-        let mut metrics = self.raft.server_metrics();
         // Exports the counter before any election is won.
         metrics::elections_won().increment(0);
         let mut served = None;
         loop {
-            let (leading, term) = {
-                let now = metrics.borrow_watched();
-                let leading = now.state == ServerState::Leader;
-                (leading, now.vote.leader_id.term)
-            };
-            if !leading {
+            let role = Role::of(&self.raft.server_metrics().borrow_watched());
+            let term = role.vote.leader_id.term;
+            if role.state != ServerState::Leader {
                 served = None;
                 shard.step_down();
             } else if served != Some(term) && self.serve(&shard, term).await {
                 served = Some(term);
             }
             tokio::select! {
-                changed = metrics.changed() => {
-                    if changed.is_err() {
+                runs = self.wait_for_other_role(role) => {
+                    if !runs {
                         shard.step_down();
                         return;
                     }
@@ -491,6 +492,7 @@ impl Group {
         if let Err(error) = self.raft.shutdown().await {
             phalanx_base::warn!(shard = self.shard, %error, "the raft group did not stop cleanly");
         }
+        self.has_stopped.send_replace(true);
     }
 }
 
@@ -517,8 +519,9 @@ impl Replicator for Group {
     fn confirm_leadership(&self, term: u64) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             match self.options.reads {
-                ReadMode::Lease => self.holds_lease(term),
-                ReadMode::ReadIndex => self.passes_read_index(term).await,
+                // A vote request revokes the lease even if it is denied, and then the term goes on.
+                ReadMode::Lease if !self.leader_lease.is_revoked(term) => self.holds_lease(term),
+                ReadMode::Lease | ReadMode::ReadIndex => self.passes_read_index(term).await,
             }
         })
     }
@@ -559,7 +562,7 @@ fn config(shard: ShardId, options: &GroupOptions) -> Config {
         // The Raft log is the event log, so it is never compacted.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A restart begins a new term, so that no term spans two processes.
+        // A former leader would otherwise campaign at its start, whatever `Candidacy` says.
         enable_leader_restore: Some(false),
         // Keeps a partitioned node from disrupting the leader.
         enable_pre_vote: Some(true),

@@ -31,6 +31,7 @@ use phalanx_journal::Journal;
 use phalanx_net::NodeId;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
+use tokio::sync::watch;
 
 use self::follower_batching::FollowerBatching;
 use self::pipeline::Pipeline;
@@ -54,6 +55,8 @@ pub(crate) struct Network {
     leader_lease: Arc<LeaderLease>,
     batching: Arc<FollowerBatching>,
     response_timeout: Duration,
+    /// Set once the group has stopped, which ends its appends. openraft would wait for their answers.
+    pub(crate) has_stopped: watch::Sender<bool>,
 }
 
 impl Network {
@@ -73,6 +76,7 @@ impl Network {
             leader_lease,
             batching,
             response_timeout,
+            has_stopped: watch::Sender::new(false),
         }
     }
 }
@@ -160,7 +164,10 @@ impl NetStreamAppend<TypeConfig> for Client {
             // the follower before the lease expires.
             self.network.response_timeout = option.hard_ttl();
         }
-        let answers = Pipeline::new(self, input).into_stream().boxed();
+        let mut has_stopped = self.network.has_stopped.subscribe();
+        let stop = async move { has_stopped.wait_for(|it| *it).await.is_ok() };
+        let answers = Pipeline::new(self, input).into_stream();
+        let answers = answers.take_until(stop).boxed();
         Box::pin(std::future::ready(Ok(answers)))
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::Instant as _;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use phalanx_actors::runtime::shard::ShardHandle;
 use phalanx_net::NodeId;
 use phalanx_net::leader_cache::{LeaderCache, LeaderInfo};
@@ -14,14 +15,45 @@ use phalanx_net::status::{FollowerView, LogEnd, MAX_LAG, ShardView};
 use tokio::time::Instant;
 
 use super::Group;
-use crate::storage::types::{RaftLogId, RaftStoredMembership};
+use crate::storage::types::{RaftLogId, RaftStoredMembership, RaftVote, TypeConfig};
+
+/// openraft's server metrics without the leader's last contact, which changes with every append.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Role {
+    pub(super) state: ServerState,
+    pub(super) vote: RaftVote,
+    leader: Option<NodeId>,
+    membership: Option<RaftLogId>,
+}
+
+impl Role {
+    pub(super) fn of(metrics: &RaftServerMetrics<TypeConfig>) -> Self {
+        Self {
+            state: metrics.state,
+            vote: metrics.vote,
+            leader: metrics.current_leader,
+            membership: *metrics.membership_config.log_id(),
+        }
+    }
+}
 
 impl Group {
+    /// Waits until this node's role is another than `seen`. Returns `false` if the group has stopped.
+    pub(super) async fn wait_for_other_role(&self, seen: Role) -> bool {
+        let mut metrics = self.raft.server_metrics();
+        while Role::of(&metrics.borrow_watched()) == seen {
+            if metrics.changed().await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Reports leader changes to the cache until the group is shut down.
     pub async fn report(self: Arc<Self>, leaders: Arc<LeaderCache>) {
-        let mut metrics = self.raft.server_metrics();
+        let metrics = self.raft.server_metrics();
         loop {
-            {
+            let role = {
                 let now = metrics.borrow_watched();
                 let known = LeaderInfo {
                     term: now.vote.leader_id.term,
@@ -40,8 +72,9 @@ impl Group {
                     leaders.set_voters(self.shard, voters);
                     leaders.report(self.shard, known);
                 }
-            }
-            if metrics.changed().await.is_err() {
+                Role::of(&now)
+            };
+            if !self.wait_for_other_role(role).await {
                 return;
             }
         }

@@ -187,8 +187,7 @@ pub async fn make_sole_voter(
     let vote = journal.read_vote(shard)?;
     let vote = vote.map(|vote| types::vote_from_bytes(&vote)).transpose()?;
     let term = vote.map_or(0, |vote| vote.leader_id.term).max(end.term) + 1;
-    // Store the vote under a later term than the new entries, so that the node does not start up as the leader of
-    // their term.
+    // Store the vote under a later term than the new entries, so that the node never leads in their term.
     let vote = types::vote_to_bytes(&RaftVote::new(term + 1, node))?;
     written(|done| journal.save_vote(shard, vote, done)).await?;
     let nodes = BTreeMap::from([(node, BasicNode::default())]);

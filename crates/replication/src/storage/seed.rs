@@ -40,8 +40,7 @@ impl LogSeed {
                 "invalid raft membership",
             ))
         })?;
-        // Store the vote under a later term than the entries, so that the node does not start up as the leader of
-        // their term.
+        // Store the vote under a later term than the entries, so that the node never leads in their term.
         let vote = types::vote_to_bytes(&RaftVote::new(TERM + 1, node))?;
         // The result can be ignored: writes are ordered, so if this one fails, the next one reports the failure.
         journal.save_vote(shard, vote, Box::new(drop));
