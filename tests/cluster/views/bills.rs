@@ -105,17 +105,5 @@ pub(super) fn join(
     change: impl Fn(NodeSetup) -> NodeSetup,
 ) {
     let id = cluster.start_newcomer(directory, |setup| change(load::patient(setup)));
-    admit(cluster, id);
-}
-
-/// Admits a node that runs with an empty directory, and waits until it has its replicas.
-pub(super) fn admit(cluster: &Cluster, id: u64) {
-    cluster.admit(id);
-    wait::until("all replicas have moved", SOON, || {
-        let status = cluster.send(1, &Request::get("/v1/cluster")).json();
-        let is_joining = |member: &Value| member["role"] == "joining";
-        let is_settled =
-            status["pending_moves"] == 0 && !status["members"].as_array()?.iter().any(is_joining);
-        is_settled.then_some(())
-    });
+    cluster.admit_and_rebalance(id);
 }

@@ -102,6 +102,40 @@ impl Cluster {
         self.wait_ready(node);
     }
 
+    /// Admits a node that runs with an empty directory, and waits until it has its replicas.
+    pub fn admit_and_rebalance(&self, node: u64) {
+        self.admit(node);
+        wait::until("all replicas have moved", SOON, || {
+            let status = self.send(1, &Request::get("/v1/cluster")).json();
+            let is_joining = |member: &serde_json::Value| member["role"] == "joining";
+            let is_settled = status["pending_moves"] == 0
+                && !status["members"].as_array()?.iter().any(is_joining);
+            is_settled.then_some(())
+        });
+    }
+
+    /// Kills all nodes and deletes their data. Then lets `fill` write the first data directory, as a restore does, and
+    /// grows that node to three.
+    pub fn refound(&mut self, fill: impl FnOnce(&NodeSetup)) {
+        for node in self.nodes.iter_mut().flatten() {
+            node.kill();
+        }
+        for setup in &self.setups {
+            std::fs::remove_dir_all(&setup.data_dir).expect("the data is deleted");
+        }
+        self.setups.truncate(3);
+        self.nodes = vec![None, None, None];
+        fill(&self.setups[0]);
+        self.start(1);
+        self.wait_ready(1);
+        for node in [2, 3] {
+            let setup = &mut self.setups[index(node)];
+            *setup = setup.clone().set("CLUSTER__BOOTSTRAP", false);
+            self.start(node);
+            self.admit_and_rebalance(node);
+        }
+    }
+
     /// [`Self::admit`] without the wait for readiness, which a standby's node never reaches.
     pub fn add_member(&self, node: u64) {
         let address = self.setups[index(node)].cluster_address.to_string();

@@ -22,7 +22,7 @@ use super::fold::{Skips, VIEWS};
 use super::reader::{self, Answer, Reader};
 use super::rules::{MODULES, Rules};
 use crate::views::bills::{
-    UNLUCKY, admit, charge, deploy, join, new_key, put_source, rows, wait_for_holders,
+    UNLUCKY, charge, deploy, join, new_key, put_source, rows, wait_for_holders,
 };
 
 type Operation = (&'static str, fn(&mut Run));
@@ -526,29 +526,14 @@ impl Run {
     fn refound(&mut self, fill: impl FnOnce(&NodeSetup) -> Ran) {
         // The reader's positions and answers belong to the history that ends here.
         self.reader = None;
-        for node in self.nodes() {
-            self.cluster.kill(node);
-        }
-        for setup in &self.cluster.setups {
-            fs::remove_dir_all(&setup.data_dir).expect("the data is deleted");
-        }
-        self.cluster.setups.truncate(3);
-        self.cluster.nodes.truncate(3);
-        // A database belongs to one timeline.
-        if let Some(server) = &self.server {
-            for database in self.databases.iter().flatten() {
-                server.sql(database, "DROP SCHEMA phalanx CASCADE");
+        self.cluster.refound(|setup| {
+            // A database belongs to one timeline.
+            if let Some(server) = &self.server {
+                for database in self.databases.iter().flatten() {
+                    server.sql(database, "DROP SCHEMA phalanx CASCADE");
+                }
             }
-        }
-        fill(&self.cluster.setups[0]).ok();
-        self.cluster.start(1);
-        self.cluster.wait_ready(1);
-        for (at, id) in [(1, 2), (2, 3)] {
-            self.cluster.setups[at] = self.cluster.setups[at]
-                .clone()
-                .set("CLUSTER__BOOTSTRAP", false);
-            self.cluster.start(id);
-            admit(&self.cluster, id);
-        }
+            fill(setup).ok();
+        });
     }
 }

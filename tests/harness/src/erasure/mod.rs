@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-pub use self::search::places;
+pub use self::search::{Content, contents, places};
 use crate::backup::{file_url, state};
 use crate::http::{Client, Request};
 use crate::node::NodeSetup;

@@ -5,34 +5,92 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use memchr::memmem;
 
 use crate::backup::segments::decompressed;
 
 /// The byte that follows a block which is compressed with LZ4.
 const LZ4: u8 = 4;
 const MIN_MATCH_BYTES: usize = 4;
+/// How each stored value begins. Its type, version, length and checksum follow.
+const ENVELOPE_MAGIC: &[u8] = &[0xA7, 1];
+const ENVELOPE_LEN: usize = 13;
+/// How much an excerpt shows on each side of a match.
+const CONTEXT_BYTES: usize = 80;
+
+/// The bytes of a file, or all that it holds in compressed form.
+pub struct Content {
+    /// `FILE`, or `FILE (decompressed)`.
+    pub place: String,
+    bytes: Vec<u8>,
+}
+
+impl Content {
+    fn of(file: &Path) -> [Self; 2] {
+        let bytes = unless_deleted(file, fs::read(file)).unwrap_or_default();
+        let mut plain = decompressed(&bytes).unwrap_or_default();
+        if file.extension().is_some_and(|extension| extension == "sst") {
+            let blocks = (0..bytes.len()).filter_map(|at| decompress(&bytes[at..]));
+            plain.extend(blocks.flatten());
+        }
+        [("", bytes), (" (decompressed)", plain)].map(|(form, bytes)| Self {
+            place: format!("{}{form}", file.display()),
+            bytes,
+        })
+    }
+
+    /// The first occurrence of `needle` with its surroundings, escaped for printing.
+    pub fn find(&self, needle: &[u8]) -> Option<String> {
+        let at = memmem::find(&self.bytes, needle)?;
+        let end = self.bytes.len().min(at + needle.len() + CONTEXT_BYTES);
+        let excerpt = &self.bytes[at.saturating_sub(CONTEXT_BYTES)..end];
+        Some(excerpt.escape_ascii().to_string())
+    }
+
+    /// The first stored value, such as a record or a snapshot, that holds both needles. It is escaped for printing.
+    pub fn find_together(&self, first: &[u8], second: &[u8]) -> Option<String> {
+        let holds_both = |bytes: &[u8]| {
+            memmem::find(bytes, first).is_some() && memmem::find(bytes, second).is_some()
+        };
+        if !holds_both(&self.bytes) {
+            return None;
+        }
+        let value = memmem::find_iter(&self.bytes, ENVELOPE_MAGIC)
+            .filter_map(|at| stored_value(&self.bytes[at..]))
+            .find(|value| holds_both(value))?;
+        Some(value.escape_ascii().to_string())
+    }
+}
+
+/// The payload of the stored value that begins here, if one with a valid checksum does.
+fn stored_value(bytes: &[u8]) -> Option<&[u8]> {
+    let (header, rest) = bytes.split_first_chunk::<ENVELOPE_LEN>()?;
+    let [.., l0, l1, l2, l3, c0, c1, c2, c3] = *header;
+    let payload = rest.get(..u32::from_le_bytes([l0, l1, l2, l3]) as usize)?;
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&header[..9]), payload);
+    (checksum == u32::from_le_bytes([c0, c1, c2, c3])).then_some(payload)
+}
+
+/// The contents of the files at or below `path`. Each file is read when the iterator reaches it.
+pub fn contents(path: &Path) -> impl Iterator<Item = Content> + use<> {
+    files(path).into_iter().flat_map(|file| Content::of(&file))
+}
 
 /// The files at or below `path` that hold the text. A compressed block that holds it adds `FILE (decompressed)`.
 pub fn places(path: &Path, text: &str) -> Vec<String> {
-    if path.is_dir() {
-        let entries = unless_deleted(path, fs::read_dir(path)).into_iter();
-        let entries = entries.flatten().filter_map(|it| unless_deleted(path, it));
-        return entries.flat_map(|it| places(&it.path(), text)).collect();
+    let found = contents(path).filter(|it| it.find(text.as_bytes()).is_some());
+    found.map(|it| it.place).collect()
+}
+
+fn files(path: &Path) -> Vec<PathBuf> {
+    if !path.is_dir() {
+        return vec![path.to_owned()];
     }
-    let bytes = unless_deleted(path, fs::read(path)).unwrap_or_default();
-    let holds = |bytes: &[u8]| bytes.windows(text.len()).any(|at| at == text.as_bytes());
-    let mut found = Vec::new();
-    if holds(&bytes) {
-        found.push(path.display().to_string());
-    }
-    let is_table = path.extension().is_some_and(|extension| extension == "sst");
-    let mut blocks = (0..bytes.len()).filter_map(|at| decompress(&bytes[at..]));
-    let is_in_object = decompressed(&bytes).is_some_and(|plain| holds(&plain));
-    if is_in_object || (is_table && blocks.any(|block| holds(&block))) {
-        found.push(format!("{} (decompressed)", path.display()));
-    }
-    found
+    let entries = unless_deleted(path, fs::read_dir(path)).into_iter();
+    let entries = entries.flatten().filter_map(|it| unless_deleted(path, it));
+    entries.flat_map(|it| files(&it.path())).collect()
 }
 
 /// A running node deletes files. Any other error must not pass for an empty file.
