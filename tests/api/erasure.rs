@@ -1,5 +1,6 @@
 //! Erasure over HTTP: the routes, what other routes answer afterwards, schedules, and the purge's status.
 
+mod cost;
 mod readers;
 mod requests;
 mod retries;
