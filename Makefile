@@ -111,12 +111,14 @@ SEEDS ?= 2000
 FIRST := $(shell date +%s)
 ORACLE_SEEDS ?= 50
 TEAM_SEEDS ?= 100
+FORGET_SEEDS ?= 100
 .PHONY: soak
-soak: setup ## Simulate many more clusters, and check the views and modules of real ones: make soak SEEDS=20000 ORACLE_SEEDS=200 TEAM_SEEDS=500 FIRST=1
+soak: setup ## Simulate many more clusters, and check the views, modules and purges of real ones: make soak SEEDS=20000 ORACLE_SEEDS=200 TEAM_SEEDS=500 FORGET_SEEDS=500 FIRST=1
 	TEST_BUILD=release PHALANX_SEEDS=$(SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test \
 		--test simulation no_seed_breaks_a_promise -- --exact --nocapture
 	PHALANX_ORACLE_SEEDS=$(ORACLE_SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test --test cluster views::oracle
 	PHALANX_TEAM_SEEDS=$(TEAM_SEEDS) PHALANX_SEED=$(FIRST) .ci/test --test api auth::two_teams
+	PHALANX_FORGET_SEEDS=$(FORGET_SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test --test cluster erasure::forgetting
 
 # Replaces a cluster of the commit FROM node by node under load, and compares the answers of both builds.
 .PHONY: upgrade

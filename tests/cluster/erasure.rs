@@ -4,6 +4,7 @@
 
 mod claims;
 mod failures;
+mod forgetting;
 mod progress;
 mod returning;
 
