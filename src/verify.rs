@@ -18,6 +18,7 @@ use phalanx_actors::format::effects::BOOKKEEPING_TYPE;
 use phalanx_actors::format::modules::MODULES_TYPE;
 use phalanx_actors::format::phase::PHASE_TYPE;
 use phalanx_actors::format::record::hash_key;
+use phalanx_actors::format::unique::PASSES_TYPE;
 use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::determinism::NOT_DETERMINISTIC;
@@ -291,10 +292,16 @@ impl<'a> Source<'a> {
                 self.after = None;
             }
             // Skip the bookkeeping and phase streams, which have no state. Also skip the shape and module streams,
-            // which have already been read.
+            // which have already been read, and the passes, whose recorded states may have findings that a purge has removed.
             found.retain(|stream| {
-                ![BOOKKEEPING_TYPE, PHASE_TYPE, SHAPES_TYPE, MODULES_TYPE]
-                    .contains(&stream.aggregate_type())
+                ![
+                    BOOKKEEPING_TYPE,
+                    PHASE_TYPE,
+                    SHAPES_TYPE,
+                    MODULES_TYPE,
+                    PASSES_TYPE,
+                ]
+                .contains(&stream.aggregate_type())
             });
             if !found.is_empty() {
                 self.seen += found.len() as u64;

@@ -119,9 +119,7 @@ pub(super) fn source(target: &StreamName, cause: &Cause) -> Option<StreamName> {
     if target.aggregate_type() != CALL_TYPE {
         return None;
     }
-    let (stream, _sequence) = cause.event_id.rsplit_once('/')?;
-    let (aggregate_type, id) = stream.split_once('/')?;
-    StreamName::new(aggregate_type, id).ok()
+    cause.source()
 }
 
 /// The idempotency key (a UUID) passed to a call's handler. External services store the key, so its derivation must

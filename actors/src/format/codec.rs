@@ -222,7 +222,7 @@ fn draft_into(
 }
 
 /// Writes the length of a draft's payload into its envelope.
-pub(super) fn write_length(draft: &mut [u8]) -> Result<(), CodecError> {
+fn write_length(draft: &mut [u8]) -> Result<(), CodecError> {
     let length = u32::try_from(draft.len() - HEADER_LEN).map_err(|_| {
         CodecError::Encode(bincode::error::EncodeError::Other(
             "the value is larger than 4 GiB",

@@ -3,11 +3,13 @@
 //! A *tombstone* is the last record of an erased stream. A *stub* replaces a record of such a stream. A *purge
 //! record* lists the streams whose bytes every replica is to remove. Each is marked by a reserved schema version.
 //!
-//! Invariants: redaction is deterministic and idempotent, and keeps a record's length, position and key. So
-//! replicas that redact at different times derive the same index.
+//! Invariants: redaction is deterministic and idempotent. It keeps a record's position and time, and notes its
+//! [original length](original_length), by which the log groups records into rows.
 
+pub mod claims;
 mod dead_letters;
 
+use self::claims::{ClaimFilter, ClaimPurge};
 use self::dead_letters::OUTBOX_TYPE;
 use super::calls::{self, CALL_TYPE};
 use super::codec::{self, CodecError};
@@ -18,8 +20,9 @@ use super::effects::{
 use super::group;
 use super::lasting::Refusal;
 use super::record::{
-    Draft, EncodedEvents, FLAG_EFFECTS, FLAG_METADATA, FLAG_STATE_HASH, MIXED, Record, RecordHead,
-    RecordTrailer, RecordView,
+    Draft, EncodedEvents, FLAG_EFFECTS, FLAG_GENERATED_KEY, FLAG_LASTING_KEY, FLAG_METADATA,
+    FLAG_REQUEST_ID, FLAG_STATE_HASH, MIXED, Record, RecordHead, RecordTrailer, RecordView,
+    flag_if,
 };
 use crate::api::names::{Position, StreamName};
 
@@ -41,6 +44,8 @@ pub const NOT_FOUND_CODE: &str = "aggregate-not-found";
 pub const PURGE_REQUEST_TYPE: &str = "_purge";
 /// The most streams that one purge record lists.
 pub const MAX_PURGE_STREAMS: usize = 256;
+/// The data format that has [shortened](is_shortened) records and [`ClaimPurge`]s. No purge is carried out below it.
+pub const FORMAT: u32 = 7;
 
 /// Schema versions from here up are never used by events.
 pub(super) const FIRST_RESERVED_VERSION: u16 = MIXED - 15;
@@ -55,10 +60,18 @@ type LostEffect = (u32, u32);
 
 /// The content of a purge record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Purge {
     /// Streams of the record's shard whose earlier records are to be redacted.
     pub streams: Vec<StreamName>,
+    /// `None` if a release up to 0.6.0 wrote the record. No claim has forgotten its streams, so they await another purge.
+    pub claims: Option<ClaimPurge>,
+}
+
+impl From<Vec<StreamName>> for Purge {
+    fn from(streams: Vec<StreamName>) -> Self {
+        let claims = Some(ClaimPurge::default());
+        Self { streams, claims }
+    }
 }
 
 fn version(record: &Record) -> u16 {
@@ -87,22 +100,55 @@ pub(crate) fn is_erased_version(version: u16) -> bool {
     matches!(version, STUB | TOMBSTONE | TOMBSTONE_STUB)
 }
 
-/// The checksum that the record's envelope had before any redaction.
+/// Whether the record has lost its content, to a purge of any release or to a read that hides it.
 #[must_use]
-pub fn original_checksum(record: &Record) -> u32 {
-    if matches!(
+pub fn is_redacted(record: &Record) -> bool {
+    matches!(
         version(record),
         STUB | TOMBSTONE_STUB | REDACTED_BOOKKEEPING
-    ) && let Ok(view) = RecordView::open(&record.bytes)
-    {
-        let [c0, c1, c2, c3, ..] = view.head.fingerprint;
-        return u32::from_le_bytes([c0, c1, c2, c3]);
-    }
-    codec::stated_checksum(&record.bytes).unwrap_or_default()
+    )
 }
 
-/// Builds the record's stub: a copy without its events, command, principal, trace, effects, fingerprints and state
-/// hash.
+/// What a redacted record has in place of its fingerprint: its original checksum or its original length, and 0 for the
+/// other. Releases up to 0.6.0 kept the checksum, and padded the record to its length.
+fn original(record: &Record) -> Option<(u32, u32)> {
+    let view = is_redacted(record).then(|| RecordView::open(&record.bytes));
+    let [c0, c1, c2, c3, l0, l1, l2, l3, ..] = view?.ok()?.head.fingerprint;
+    let [checksum, length] = [[c0, c1, c2, c3], [l0, l1, l2, l3]].map(u32::from_le_bytes);
+    Some((checksum, length))
+}
+
+/// Whether a purge has shortened the record. It may have lost its idempotency key.
+#[must_use]
+pub fn is_shortened(record: &Record) -> bool {
+    original(record).is_some_and(|(_, length)| length > 0)
+}
+
+/// The record's length before it was shortened.
+#[must_use]
+pub fn original_length(record: &Record) -> usize {
+    match original(record) {
+        Some((_, length @ 1..)) => length as usize,
+        _ => record.bytes.len(),
+    }
+}
+
+/// The checksum that the record's envelope had before any redaction, or 0 if it is shortened. A purge drops it, since it
+/// would confirm a guess of the content.
+#[must_use]
+pub fn original_checksum(record: &Record) -> u32 {
+    let stated = || codec::stated_checksum(&record.bytes).unwrap_or_default();
+    original(record).map_or_else(stated, |(checksum, _)| checksum)
+}
+
+/// Whether the record needs [`FORMAT`].
+#[must_use]
+pub fn needs_format(record: &Record) -> bool {
+    is_shortened(record) || purge(record).is_some_and(|it| it.claims.is_some())
+}
+
+/// Builds the stub that readers get until the record is purged: a copy without its events, command, principal, trace,
+/// effects, fingerprints and state hash.
 ///
 /// The `cause` stays, so that a restore still knows which record this one depends on. Effects are removed entirely,
 /// rather than emptied, so that none is delivered without its body.
@@ -110,9 +156,14 @@ pub fn original_checksum(record: &Record) -> u32 {
 /// # Errors
 /// When the record is damaged.
 pub fn stub(record: &Record) -> Result<Record, CodecError> {
-    if is_stub(record) {
-        return Ok(record.clone());
+    match is_stub(record) {
+        true => Ok(record.clone()),
+        false => build_stub(record, false),
     }
+}
+
+/// Builds a [`stub`], or the shorter one that a purge stores.
+fn build_stub(record: &Record, is_short: bool) -> Result<Record, CodecError> {
     let view = RecordView::open(&record.bytes)?;
     // Validate the event count, since it sizes an allocation below.
     view.events().try_for_each(|event| event.map(drop))?;
@@ -121,17 +172,37 @@ pub fn stub(record: &Record) -> Result<Record, CodecError> {
         true => (TOMBSTONE_STUB, view.step_id()?),
         false => (STUB, None),
     };
-    let mut section = view.effects()?;
+    let (mut section, tail) = view.section()?;
+    // An erased aggregate accepts a repeated timer without looking for its key.
+    let is_expiry = is_tombstone(record)
+        && (section.cause.as_ref()).is_some_and(|cause| cause.timer_due_us.is_some());
     if let Some(cause) = &mut section.cause {
         cause.correlation_id.clear();
+        // Only the cause tells whose call an outcome belongs to.
+        if is_short && record.stream.aggregate_type() != CALL_TYPE {
+            cause.event_id.clear();
+        }
     }
     let lost = commands(std::mem::take(&mut section.effects));
     let mut content = codec::to_bytes(&section)?;
-    if step_id.is_some() || !lost.is_empty() {
+    if is_stub(record) {
+        content.extend_from_slice(tail);
+    } else if step_id.is_some() || !lost.is_empty() {
         codec::append(&mut content, &(step_id, lost))?;
     }
     let events = EncodedEvents::empty(version, record.event_count);
-    rewrite(record, &view, &events, &content)
+    let (head, request_id) = match is_short {
+        true => (
+            short_head(record, &view, has_lasting_key(record) && !is_expiry),
+            None,
+        ),
+        false => (plain_head(record, &view), view.request_id()?),
+    };
+    rewrite(record, &head, request_id, &events, &content)
+}
+
+fn has_lasting_key(record: &Record) -> bool {
+    record.flags & (FLAG_LASTING_KEY | FLAG_GENERATED_KEY) == FLAG_LASTING_KEY
 }
 
 /// Lists commands and calls, omitting timers and cancellations.
@@ -171,9 +242,9 @@ pub fn lost_effects(record: &Record) -> Result<Vec<EffectId>, CodecError> {
 
 /// Removes the data of erased aggregates from a record. Returns `None` if the record has no such data.
 ///
-/// An erased aggregate's own records and call outputs are replaced by empty [stubs](stub). Its receipts and
-/// transaction headers lose the request, and a stored rejection keeps only its code. Its parked effects and dead
-/// letters lose their failure reason.
+/// An erased aggregate's own records and call outputs are replaced by short [stubs](stub). Its receipts and
+/// transaction headers lose the request, and a stored rejection keeps only its code. Of its idempotency keys, only the
+/// lasting ones stay. Its parked effects and dead letters lose their failure reason.
 ///
 /// # Errors
 /// When the record is damaged.
@@ -181,16 +252,41 @@ pub fn redact(
     record: &Record,
     is_erased: &dyn Fn(&StreamName) -> bool,
 ) -> Result<Option<Record>, CodecError> {
-    if is_stub(record) {
-        return Ok(None);
-    }
     let must_stub = match record.stream.aggregate_type() {
         BOOKKEEPING_TYPE => return redact_bookkeeping(record, is_erased),
-        OUTBOX_TYPE => return dead_letters::redact(record, is_erased),
+        OUTBOX_TYPE => return dead_letters::redact(record, is_erased, true),
+        _ if is_shortened(record) => false,
         CALL_TYPE => belongs_to_erased(&record.stream, &effects::section(record)?, is_erased),
         _ => is_erased(&record.stream),
     };
-    must_stub.then(|| stub(record)).transpose()
+    must_stub.then(|| build_stub(record, true)).transpose()
+}
+
+/// What a purge leaves of a record, in a log or in the backup. Returns `None` if it leaves all of it.
+///
+/// # Errors
+/// When the record is damaged.
+pub fn purged(
+    record: &Record,
+    is_erased: &dyn Fn(&StreamName) -> bool,
+    claims: &ClaimFilter,
+) -> Result<Option<Record>, CodecError> {
+    match claims.redact(record)? {
+        None => redact(record, is_erased),
+        redacted => Ok(redacted),
+    }
+}
+
+/// Copies a subscription's record without the reasons of some aggregates' dead letters. The copy is for another log, and
+/// needs no newer format. Returns `None` if the record has no such reason.
+///
+/// # Errors
+/// When the record is damaged.
+pub fn without_reasons(
+    record: &Record,
+    is_picked: &dyn Fn(&StreamName) -> bool,
+) -> Result<Option<Record>, CodecError> {
+    dead_letters::redact(record, is_picked, false)
 }
 
 /// Whether the stream is erased, or stores an erased aggregate's call outcomes.
@@ -213,56 +309,78 @@ fn redact_bookkeeping(
     }
     let view = RecordView::open(&record.bytes)?;
     let (mut section, tail) = view.section()?;
-    // An empty command name means the request is already redacted.
-    let has_request = !view.head.command.is_empty();
     let target = section.receipt.as_ref().map(|receipt| &receipt.target);
-    let mut is_changed = has_request
-        && (target.is_some_and(|target| belongs_to_erased(target, &section, is_erased))
-            || group::participants(record)?.iter().any(is_erased));
-    if is_changed
+    let is_own = target.is_some_and(|target| belongs_to_erased(target, &section, is_erased));
+    let mut is_concerned = is_own || group::participants(record)?.iter().any(is_erased);
+    if is_concerned
         && let Some(receipt) = &mut section.receipt
         && let Some(Refusal::Rejected { code, .. }) = &receipt.refusal
     {
         receipt.refusal = Some(Refusal::rejection(code, ""));
     }
+    if is_concerned && let Some(cause) = &mut section.cause {
+        cause.correlation_id.clear();
+    }
     for update in &mut section.updates {
         if let Update::Park(id, reason) = update
-            && !reason.is_empty()
             && is_erased(&id.source)
         {
             reason.clear();
-            is_changed = true;
+            is_concerned = true;
         }
     }
-    if !is_changed {
+    if !is_concerned {
         return Ok(None);
     }
     let mut content = codec::to_bytes(&section)?;
     content.extend_from_slice(tail);
     let events = EncodedEvents::unchecked(REDACTED_BOOKKEEPING, &[BookkeepingEvent::Recorded {}])?;
-    rewrite(record, &view, &events, &content).map(Some)
+    let is_indexed = record.flags & FLAG_GENERATED_KEY == 0;
+    let head = short_head(
+        record,
+        &view,
+        has_lasting_key(record) || (is_indexed && !is_own),
+    );
+    let redacted = rewrite(record, &head, None, &events, &content)?;
+    Ok((redacted != *record).then_some(redacted))
 }
 
-/// Rebuilds the record with the given events and effects section, and pads it to its original length. The command's
-/// name, metadata and trace are dropped. The fingerprint field is reused to store the original record's checksum.
-fn rewrite(
-    record: &Record,
-    view: &RecordView<'_>,
-    events: &EncodedEvents,
-    section: &[u8],
-) -> Result<Record, CodecError> {
-    let head = RecordHead {
+/// The record's head without the command's name, metadata and trace.
+fn plain_head<'a>(record: &Record, view: &RecordView<'a>) -> RecordHead<'a> {
+    RecordHead {
         command: "",
         fingerprint: u128::from(original_checksum(record)).to_le_bytes(),
         flags: view.head.flags & !(FLAG_METADATA | FLAG_STATE_HASH),
         traceparent: "",
         ..view.head.clone()
-    };
+    }
+}
+
+/// The head of a [shortened](is_shortened) record, which has no request id either.
+fn short_head<'a>(record: &Record, view: &RecordView<'a>, keeps_key: bool) -> RecordHead<'a> {
+    let head = plain_head(record, view);
+    let dropped = FLAG_REQUEST_ID | flag_if(!keeps_key, FLAG_LASTING_KEY);
+    RecordHead {
+        key: if keeps_key { head.key } else { "" },
+        fingerprint: ((original_length(record) as u128) << 32).to_le_bytes(),
+        flags: (head.flags & !dropped) | flag_if(!keeps_key, FLAG_GENERATED_KEY),
+        ..head
+    }
+}
+
+/// Builds the record that takes the place of `record`.
+fn rewrite(
+    record: &Record,
+    head: &RecordHead<'_>,
+    request_id: Option<u64>,
+    events: &EncodedEvents,
+    section: &[u8],
+) -> Result<Record, CodecError> {
     let trailer = RecordTrailer {
-        request_id: view.request_id()?,
+        request_id,
         ..RecordTrailer::default()
     };
-    let draft = Draft::build_with(&head, events, trailer, None, |out| {
+    let draft = Draft::build_with(head, events, trailer, None, |out| {
         if head.flags & FLAG_EFFECTS == 0 {
             return Ok(());
         }
@@ -271,12 +389,7 @@ fn rewrite(
             Ok(())
         })
     })?;
-    let draft = draft.padded_to(record.bytes.len())?;
-    Ok(Record {
-        flags: head.flags,
-        bytes: draft.finish(view.first_position),
-        ..record.clone()
-    })
+    Record::from_stored(draft.finish(record.first_position))
 }
 
 /// The one event of a tombstone.
@@ -306,8 +419,8 @@ pub fn tombstone(
     Draft::build(&head, &events, trailer, None, Some((&section, None)))
 }
 
-/// Builds the record that tells every replica to purge `streams`, as event `sequence` of a [`BOOKKEEPING_TYPE`] stream.
-/// A restore that includes this record must also include the positions in `outcomes`. The list of streams is encoded
+/// Builds the record that tells every replica to carry out `purge`, as event `sequence` of a [`BOOKKEEPING_TYPE`] stream.
+/// A restore that includes this record must also include the positions in `outcomes`. The purge is encoded
 /// after the effects section and a `None` step id.
 ///
 /// # Errors
@@ -316,10 +429,10 @@ pub fn purge_record(
     stream: &StreamName,
     sequence: u64,
     time_us: i64,
-    streams: &[StreamName],
+    purge: &Purge,
     outcomes: Vec<Position>,
 ) -> Result<Draft, CodecError> {
-    if streams.len() > MAX_PURGE_STREAMS {
+    if purge.streams.len() > MAX_PURGE_STREAMS {
         let reason = format!("a purge record lists at most {MAX_PURGE_STREAMS} streams");
         return Err(CodecError::encoding(reason));
     }
@@ -330,7 +443,11 @@ pub fn purge_record(
         ..Section::default()
     };
     Draft::build_with(&head, &events, RecordTrailer::default(), None, |out| {
-        codec::append_sized_behind(out, &[], &(&section, None::<StepId>, streams))
+        let front = (&section, None::<StepId>, &purge.streams);
+        match &purge.claims {
+            Some(claims) => codec::append_sized_behind(out, &[], &(front, claims)),
+            None => codec::append_sized_behind(out, &[], &front),
+        }
     })
 }
 
@@ -341,9 +458,10 @@ pub fn purge(record: &Record) -> Option<Purge> {
         return None;
     }
     let (_, tail) = RecordView::open(&record.bytes).ok()?.section().ok()?;
-    // Later releases may append fields after the list.
-    let ((_, streams), _) = codec::take_borrowed::<(Option<StepId>, Vec<StreamName>)>(tail).ok()?;
-    Some(Purge { streams })
+    let ((_, streams), rest) = codec::take_borrowed::<(Option<StepId>, _)>(tail).ok()?;
+    // Later releases may append further fields.
+    let claims = codec::take_borrowed(rest).ok().map(|(claims, _)| claims);
+    Some(Purge { streams, claims })
 }
 
 #[cfg(test)]

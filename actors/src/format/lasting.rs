@@ -35,6 +35,16 @@ pub struct Cause {
     pub position: Position,
 }
 
+impl Cause {
+    /// The aggregate of the causing event.
+    #[must_use]
+    pub fn source(&self) -> Option<StreamName> {
+        let (stream, _sequence) = self.event_id.rsplit_once('/')?;
+        let (aggregate_type, id) = stream.split_once('/')?;
+        StreamName::new(aggregate_type, id).ok()
+    }
+}
+
 /// The stored outcome of a command without events. Stored in bincode: never reorder its fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {

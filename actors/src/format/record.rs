@@ -19,8 +19,8 @@
 //! [module](super::modules) encoding. The command metadata may be followed, within its length, by the fingerprint of
 //! the command's canonical body (a bincode `Option<[u8; 16]>`), and that by the sender's [`Metadata`] (a bincode string,
 //! format 7). The effects section may be followed by an `Option<`[`StepId`]`>`. A [transaction](super::group) header's
-//! content comes after that. The schema versions just below [`MIXED`] mark the records of [erasure](super::erasure); a
-//! redacted one ends in zeros.
+//! content comes after that. The schema versions just below [`MIXED`] mark the records of [erasure](super::erasure); one
+//! that a release up to 0.6.0 has redacted ends in zeros.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -175,7 +175,8 @@ impl Record {
     }
 
     /// Sequence number of the last event.
-    pub(crate) fn last_sequence(&self) -> u64 {
+    #[must_use]
+    pub fn last_sequence(&self) -> u64 {
         (self.first_sequence + u64::from(self.event_count)).saturating_sub(1)
     }
 
@@ -443,19 +444,6 @@ impl Draft {
             view.fingerprint()?.canonical,
             section,
         )
-    }
-
-    /// Appends zeros until the record is `length` bytes long. The record must have no state hash, because
-    /// readers take the hash from the last bytes.
-    pub(super) fn padded_to(mut self, length: usize) -> Result<Self, CodecError> {
-        if self.bytes.len() > length {
-            return Err(CodecError::encoding(
-                "the redacted record is longer than the original",
-            ));
-        }
-        self.bytes.resize(length, 0);
-        codec::write_length(&mut self.bytes)?;
-        Ok(self)
     }
 
     /// Fills in the position and checksum.

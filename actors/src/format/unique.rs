@@ -1,14 +1,14 @@
 //! The hidden streams that keep values unique. There is one *claim* stream for each combination of aggregate
 //! type, unique function and value. Requires format version 5.
 //!
-//! Invariant: a claim lists every aggregate whose state has the value. It may list others too, because claims are never
-//! released. A claim changes only by compare-and-set on its sequence number, which is called its *generation*.
+//! Invariant: a claim lists every aggregate whose state has the value. It may list others too, until a takeover or a
+//! purge removes them. A claim changes only by compare-and-set on its sequence number, which is called its *generation*.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::codec::CodecError;
-use super::record::{Record, RecordView};
+use super::record::Record;
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::claims;
 use crate::api::names::{Position, ShardId, StreamName};
@@ -38,12 +38,12 @@ pub enum ClaimChange {
     },
 }
 
-/// Why a change to a unique value's list of holders is refused.
+/// A claim rejects no change.
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 pub enum ClaimRejection {
-    /// The list is empty. A claim is never released; it can only pass to another aggregate.
-    #[error("the claim of a unique value must list at least one aggregate")]
-    NoHolder {},
+    /// Never returned.
+    #[error("the claim of a unique value rejects no change")]
+    Never {},
 }
 
 /// A unique value's claim. Its state lists the possible holders' ids.
@@ -66,10 +66,6 @@ impl Aggregate for UniqueClaim {
         change: ClaimChange,
         _: &Context<'_>,
     ) -> Result<Vec<ClaimChange>, ClaimRejection> {
-        let ClaimChange::Listed { holders, .. } = &change;
-        if holders.is_empty() {
-            return Err(ClaimRejection::NoHolder {});
-        }
         Ok(vec![change])
     }
 
@@ -78,23 +74,25 @@ impl Aggregate for UniqueClaim {
     }
 }
 
+/// The one event of a claim's record.
+///
+/// # Errors
+/// When the record is damaged.
+pub fn change_of(record: &Record) -> Result<ClaimChange, CodecError> {
+    fold::last_event::<UniqueClaim>(record)
+}
+
 /// The positions at which a claim's previous holders lost the value; empty for other records.
-pub(super) fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError> {
+///
+/// # Errors
+/// When the record is damaged.
+pub fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError> {
     if record.stream.aggregate_type() != UNIQUE_TYPE {
         return Ok(Vec::new());
     }
-    let events = fold::decode_events::<UniqueClaim>(&RecordView::open(&record.bytes)?);
-    let mut positions = Vec::new();
-    for event in events.map_err(CodecError::decoding)? {
-        for ClaimChange::Listed { lost_at, .. } in event.into_events() {
-            positions.extend(
-                lost_at
-                    .into_iter()
-                    .map(|(shard, number)| Position { shard, number }),
-            );
-        }
-    }
-    Ok(positions)
+    let ClaimChange::Listed { lost_at, .. } = change_of(record)?;
+    let position = |(shard, number)| Position { shard, number };
+    Ok(lost_at.into_iter().map(position).collect())
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The data formats that this release writes, and which of them a record needs.
 
 use super::effects::rejections;
-use super::modules;
 use super::record::Record;
+use super::{erasure, modules};
 
 /// The hidden type that holds the shapes of a cluster's events.
 pub const SHAPES_TYPE: &str = "_shapes";
@@ -21,7 +21,7 @@ pub(crate) const STATE_TAILS: u32 = 7;
 #[must_use]
 pub fn required(record: &Record) -> u32 {
     let is_new = modules::needs_format_7(record) || rejections::needs_format(record);
-    match is_new || record.has_pairs() {
+    match is_new || record.has_pairs() || erasure::needs_format(record) {
         true => NEWEST,
         false => BASE,
     }

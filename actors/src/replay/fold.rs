@@ -1,6 +1,6 @@
 //! Folds stored records into a state. Activating an aggregate and reading its past states both use this.
 //!
-//! Sequence numbers must be contiguous; a gap is corruption and is never skipped.
+//! Sequence numbers must be contiguous; a gap is corruption, except in a [sparse](erasure::claims::is_sparse) stream.
 
 mod typed;
 
@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-pub use self::typed::{Folded, decode_events, load};
+pub use self::typed::{Folded, decode_events, last_event, load};
 use super::metrics::REPLAYED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
 use super::rules::{DynState, RuleError, Rules};
@@ -196,13 +196,14 @@ impl Replayed {
         let mut reached = self.sequence;
         for record in records {
             check_follows(record, reached)?;
-            reached += u64::from(record.event_count);
+            reached = record.last_sequence();
         }
         apply(&mut self.state)?;
         for record in records {
-            let count = u64::from(record.event_count).min(until.saturating_sub(self.sequence));
+            let before = record.first_sequence - 1;
+            let count = u64::from(record.event_count).min(until.saturating_sub(before));
             if count > 0 {
-                self.sequence += count;
+                self.sequence = before + count;
                 self.position = record.first_position + (count - 1);
                 self.last_time_us = record.time_us;
             }
@@ -217,6 +218,7 @@ fn check_follows(record: &Record, sequence: u64) -> Result<(), LoadError> {
     let expected = sequence + 1;
     let reason = match record.first_sequence.cmp(&expected) {
         Ordering::Equal => return Ok(()),
+        Ordering::Greater if erasure::claims::is_sparse(&record.stream) => return Ok(()),
         Ordering::Greater => format!("event {expected} is missing"),
         Ordering::Less => format!("event {sequence} appears twice"),
     };
@@ -334,7 +336,9 @@ async fn fold_from_journal(
         let within = records.iter().take_while(is_within).count();
         folded.fold(rules, &records[..within], bound.sequence)?;
         if folded.sequence > before {
-            metrics::counter!(REPLAYED_EVENTS_TOTAL).increment(folded.sequence - before);
+            let events = records[..within].iter().map(|it| u64::from(it.event_count));
+            let events = (folded.sequence - before).min(events.sum());
+            metrics::counter!(REPLAYED_EVENTS_TOTAL).increment(events);
         }
         if within < records.len() || ports::reached_end(&records, CHUNK) {
             return Ok(());

@@ -75,7 +75,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
     ) -> Result<Option<Vec<u8>>, JournalError>;
 
     /// Up to `limit` records of a stream, in order, starting with the one that covers `from_sequence`. Returns at
-    /// least one if any exists, and stops soon after [`STREAM_READ_BYTES`]: see [`reached_end`].
+    /// least one if any exists, and stops soon after [`STREAM_READ_BYTES`]: see [`reached_end`]. Of a
+    /// [claim](crate::format::erasure::claims), it may return only the newest record.
     ///
     /// # Errors
     /// See [`JournalError`].
@@ -183,6 +184,18 @@ pub trait Journal: Debug + Send + Sync + 'static {
     #[doc(hidden)]
     fn last_phase_change(&self, _shard: ShardId) -> Option<Record> {
         None
+    }
+
+    /// Whether a purge record lists the stream, whose tombstone is at this position. Reads only memory.
+    #[doc(hidden)]
+    fn is_listed_for_purge(&self, _shard: ShardId, _stream: &StreamName, _tombstone: u64) -> bool {
+        false
+    }
+
+    /// A number above the sequence number of every record that a purge has taken out of the shard's claims, or 0.
+    #[doc(hidden)]
+    fn claim_floor(&self, _shard: ShardId) -> u64 {
+        0
     }
 
     /// The newest data format that every member is known to read; see [`version`].

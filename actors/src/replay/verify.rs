@@ -199,7 +199,7 @@ impl<'a> Checker<'a> {
         self.count(record);
         self.folded
             .fold(self.rules, std::slice::from_ref(record), u64::MAX)?;
-        self.found.events = self.folded.sequence;
+        self.found.events += u64::from(record.event_count);
         if self.found.divergence.is_some() {
             self.describe_at_snapshot();
             return Ok(());

@@ -405,6 +405,7 @@ impl AggregateState {
                 tombstone,
                 ticket: live.ticket,
                 keys: live.keys,
+                is_shortened: false,
             }));
         }
     }
@@ -446,7 +447,9 @@ impl AggregateState {
             Phase::Erased(erased) => Some(&erased.keys),
             Phase::Cold => None,
         };
-        if let Some(keys) = keys {
+        let may_have_lost_key = matches!(&self.phase, Phase::Erased(erased)
+            if erased.may_have_lost(lend.key(), &self.stream, &self.shard_term));
+        if let Some(keys) = keys.filter(|_| !may_have_lost_key) {
             lend.check_key(keys, &stored.records);
         }
         let keys = keys.filter(|_| !matches!(self.phase, Phase::Erased(_)));

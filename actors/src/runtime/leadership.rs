@@ -185,16 +185,17 @@ impl Leadership {
     /// Stores a [purge record](erasure::purge_record), and waits until the journal has indexed it.
     ///
     /// # Errors
-    /// As for [`Self::update_effects`]. Also if `streams` has more than
-    /// [`MAX_PURGE_STREAMS`](erasure::MAX_PURGE_STREAMS) entries.
+    /// As for [`Self::update_effects`]. Also if `purge` has more than
+    /// [`MAX_PURGE_STREAMS`](erasure::MAX_PURGE_STREAMS) streams, or a member cannot read [`erasure::FORMAT`].
     pub async fn purge(
         &self,
-        streams: Vec<StreamName>,
+        purge: erasure::Purge,
         outcomes: Vec<Position>,
     ) -> Result<(), Failure> {
-        let bytes = 128 * streams.len();
+        (self.term.services()).require_format(erasure::FORMAT, "a purge")?;
+        let bytes = 128 * purge.streams.len();
         self.record(bytes, Space::Ordinary, |stream, sequence, time_us| {
-            erasure::purge_record(stream, sequence, time_us, &streams, outcomes)
+            erasure::purge_record(stream, sequence, time_us, &purge, outcomes)
         })
         .await
     }

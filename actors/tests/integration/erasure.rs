@@ -485,7 +485,7 @@ async fn a_purge_record_names_its_streams() {
     let world = holding(1).await;
     let (leadership, journal) = (world.model.leadership(0).unwrap(), &world.journal);
     leadership
-        .purge(vec![stream("a")], Vec::new())
+        .purge(vec![stream("a")].into(), Vec::new())
         .await
         .unwrap();
     assert_eq!(

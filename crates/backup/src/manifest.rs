@@ -59,7 +59,7 @@ impl Manifest {
         let object = store.locate(&name);
         match objects::read::<Self>(store, &name).await? {
             None => Err(BackupError::Missing { object }),
-            Some(Self { format: found, .. }) if found > objects::BOUNDARIES_FORMAT => {
+            Some(Self { format: found, .. }) if found > objects::SHORTENED_FORMAT => {
                 Err(BackupError::Newer { object, found })
             }
             // The manifest names another timeline, so its folder must have been renamed.

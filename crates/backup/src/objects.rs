@@ -46,8 +46,11 @@ use super::store::Store;
 const PACKS_FORMAT: u32 = 2;
 /// The format of a timeline that may have compressed objects. A new timeline starts in it.
 pub(super) const COMPRESSED_FORMAT: u32 = 3;
-/// The backup format for clusters with `cluster.boundaries`. It is the newest format that this release reads.
+/// The backup format for clusters with `cluster.boundaries`.
 pub(super) const BOUNDARIES_FORMAT: u32 = 4;
+/// The format of a timeline in which a purge may have shortened records and removed those of claims. It is the newest
+/// format that this release reads.
+pub(super) const SHORTENED_FORMAT: u32 = 5;
 pub(super) const TIMELINE_PREFIX: &str = "timeline-";
 
 /// The known end of a shard's backup.
@@ -157,12 +160,12 @@ impl ShardFolder {
         BackupError::Missing { object }
     }
 
-    /// Raises an old manifest's format to one that allows compressed objects, so that releases that cannot read them
-    /// refuse the timeline with a clear error. Must precede the first write of such an object.
-    pub(super) async fn raise_format(&self) -> Result<(), BackupError> {
+    /// Raises the manifest's format, so that earlier releases refuse the timeline with a clear error. Must precede the
+    /// first write of an object that needs the format.
+    pub(super) async fn raise_format(&self, format: u32) -> Result<(), BackupError> {
         let mut manifest = Manifest::read(&self.store, self.timeline).await?;
-        if manifest.format < COMPRESSED_FORMAT {
-            manifest.format = COMPRESSED_FORMAT;
+        if manifest.format < format {
+            manifest.format = format;
             let name = Manifest::name(self.timeline);
             self.store.replace(&name, seal(&manifest)).await?;
         }

@@ -43,7 +43,8 @@ pub(super) struct Shipper {
     /// The stamp of `end`, as this shipper wrote or read it.
     stamp: Option<Stamp>,
     cursor: FeedCursor,
-    has_raised_format: bool,
+    /// The format to which this shipper has raised the manifest.
+    format: u32,
 }
 
 impl Shipper {
@@ -94,7 +95,7 @@ impl Shipper {
             checksum,
             end,
             stamp: None,
-            has_raised_format: false,
+            format: 0,
         };
         // If the stored `head` object names a later position than the segments reach, it is evidence of a lost segment.
         // Do not overwrite it until new segments are uploaded.
@@ -122,9 +123,13 @@ impl Shipper {
     pub(super) async fn ship(&mut self, goal: u64) -> Result<bool, BackupError> {
         let mut cursor = self.cursor.clone();
         let records = read(&*self.feed, &mut cursor, goal).await?;
-        if !self.has_raised_format {
-            Box::pin(self.folder.raise_format()).await?;
-            self.has_raised_format = true;
+        let format = match records.iter().any(erasure::needs_format) {
+            true => objects::SHORTENED_FORMAT,
+            false => objects::COMPRESSED_FORMAT,
+        };
+        if self.format < format {
+            Box::pin(self.folder.raise_format(format)).await?;
+            self.format = format;
         }
         let has_erasures = Box::pin(write_erasure_index(&self.folder, &records)).await?;
         if has_erasures {
@@ -157,8 +162,8 @@ impl Shipper {
 }
 
 /// A key for comparing a record in the log with its copy in the backup. Purging the record does not change it.
-fn identity(record: &Record) -> (u64, u32) {
-    (record.first_position, erasure::original_checksum(record))
+fn identity(record: &Record) -> (u64, i64) {
+    (record.first_position, record.time_us)
 }
 
 /// Reads the records of the next segment, and advances `cursor`. Returns at least one if `cursor` is before `goal`.

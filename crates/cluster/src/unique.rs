@@ -1,6 +1,7 @@
 //! Keeps values unique across shards. The crate's README has the design.
 
 mod claims;
+pub mod forgetting;
 mod lookup;
 mod pass;
 mod progress;

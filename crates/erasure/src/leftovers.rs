@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use phalanx_actors::effects::claims::PURGED_OWNER;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::Failure;
 use phalanx_cluster::routing::Router;
@@ -115,11 +116,8 @@ impl Pass {
         let page = router.ask(self.claim_shard, call, left(deadline)).await?;
         let mut by_shard: BTreeMap<ShardId, Vec<HeldClaim>> = BTreeMap::new();
         for held in page.held {
-            if self
-                .found
-                .erased_types
-                .contains(held.owner.aggregate_type())
-            {
+            let kind = held.owner.aggregate_type();
+            if kind == PURGED_OWNER || self.found.erased_types.contains(kind) {
                 let shard = held.owner.shard_in(router.layout());
                 by_shard.entry(shard).or_default().push(held);
             }

@@ -4,7 +4,7 @@
 //! views and the backup each read those records from the log, and remove their own copies of the data.
 //!
 //! ```text
-//! tombstone --interval, or purge_now--> request --schedules erased, effects settled--> purge record
+//! tombstone --interval, or purge_now--> request --schedules, effects, claims done---> purge record
 //!                                       status: asks every member, and the backup <--------'
 //! ```
 //!
@@ -21,6 +21,7 @@ mod awaiting;
 mod claims;
 mod client;
 mod completion;
+mod forgetting;
 mod leftovers;
 mod listing;
 mod memory;

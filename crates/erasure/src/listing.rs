@@ -1,7 +1,7 @@
 //! Writes the purge records of a shard.
 //!
 //! Invariant: an aggregate is listed in a purge record only after its effects have finished. The commands scheduled
-//! for it are never listed later than the aggregate itself.
+//! for it, and its records in claims, are never listed later than the aggregate itself.
 
 use phalanx_actors::format::erasure::MAX_PURGE_STREAMS;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
@@ -11,6 +11,7 @@ use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_base::util::failpoints::crash_point;
 
 use super::awaiting::{Awaiting, has_effects};
+use super::forgetting;
 use super::request::RequestState;
 use super::service::Service;
 
@@ -100,8 +101,12 @@ impl<'a> Listing<'a> {
         }
         let streams = std::mem::take(&mut self.streams);
         let count = streams.len();
+        let mut dependencies = Box::pin(forgetting::everywhere(self.service, &streams)).await?;
+        // This shard's earlier purge records are carried out first anyway.
+        dependencies.retain(|it| it.shard != self.leadership.shard());
+        dependencies.extend(&self.dependencies);
         crash_point!("erasure::before_record");
-        (self.leadership.purge(streams, self.dependencies.clone())).await?;
+        self.leadership.purge(streams.into(), dependencies).await?;
         crash_point!("erasure::after_record");
         self.listed += count;
         Ok(())

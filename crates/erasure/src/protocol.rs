@@ -42,6 +42,9 @@ pub enum Call {
     StillHeld(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
     /// Returns the given claims whose owners are erased.
     Orphaned(Vec<HeldClaim>, Reply<Vec<OrphanedClaim>>),
+    /// Removes these aggregates from the shard's claims. Returns the position of the shard's newest purge record.
+    /// Requires protocol 12.
+    ForgetInClaims(Vec<StreamName>, Reply<Option<u64>>),
 }
 
 impl ServiceCall for Call {
@@ -149,6 +152,10 @@ mod tests {
         pinned(&Call::OfErased(Vec::new(), Reply::default()), b"\x07\0");
         pinned(&Call::StillHeld(Vec::new(), Reply::default()), b"\x08\0");
         pinned(&Call::Orphaned(Vec::new(), Reply::default()), b"\x09\0");
+        pinned(
+            &Call::ForgetInClaims(Vec::new(), Reply::default()),
+            b"\x0a\0",
+        );
         pinned(&RebuildsCall::List(Reply::default()), b"\x00");
         let state_call = MemberStateCall {
             position: 7,

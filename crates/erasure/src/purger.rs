@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use phalanx_actors::format::erasure;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Feed as _, Journal as _};
 use phalanx_actors::request::Failure;
@@ -201,6 +202,7 @@ impl Purger<'_> {
 
     async fn list(&mut self) -> Result<(), Failure> {
         let (service, leadership, run) = (self.service, self.leadership, &mut self.run);
+        service.router.require_format(erasure::FORMAT, "a purge")?;
         if run.dependencies.is_none() {
             let erased = schedules::erase_all(service, leadership, &run.request, run.known_since);
             run.dependencies = Some(Box::pin(erased).await?);

@@ -31,9 +31,8 @@ use super::service::{COMMAND_TIMEOUT, Service};
 
 const PAGE_SCHEDULES: usize = 256;
 const CONCURRENT_ERASURES: usize = 32;
-/// The timeout for sending `Call::PurgeSchedules` to all shards' leaders. If it interrupts a leader's scan for
-/// schedules, the next call resumes that scan.
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for a call that makes all shards' leaders scan. If it interrupts a scan, the next call resumes it.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an unused scan stays cached.
 pub(super) const SCAN_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -134,7 +133,7 @@ pub(super) async fn purge_foreign(
 ) -> Result<Option<u64>, Failure> {
     let (shard, requested) = (leadership.shard(), Instant::now().checked_sub(age));
     let mut schedules = {
-        let mut kept = service.scan(shard)?.lock().await;
+        let mut kept = service.scans(shard)?.schedules.lock().await;
         // Discard a cached scan that began before the purge. It may be incomplete, because a node that had
         // not learned of the format upgrade may have stored more schedules in data format 2 since.
         kept.take_if(|scan| Some(scan.began) < requested);

@@ -25,6 +25,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
 use super::awaiting::{Awaiting, has_effects};
+use super::forgetting::{self, Mentions};
 use super::leftovers::pages::Pages;
 use super::protocol::{Call, Located, MemberStateCall, RebuildsCall, ShardProgress};
 use super::rebuilds::Rebuilds;
@@ -72,9 +73,19 @@ pub(super) struct Service {
     pub(super) ticks: AlignedInterval,
     /// Keeps the `Rebuilds` service alive, since the router holds only a weak reference to it.
     rebuilds: Option<Arc<Rebuilds>>,
-    scans: Vec<Mutex<Option<Scan>>>,
+    scans: Vec<Scans>,
+    /// Held while a shard reads a page of its log for [`Mentions`].
+    pub(super) reading: Mutex<()>,
+    pub(super) bytes_per_second: u64,
     /// Notified when a scan is cached.
     pub(super) has_scans: Notify,
+}
+
+/// What a shard's leader has found for the running purge, and keeps for the calls of the other shards.
+#[derive(Debug, Default)]
+pub(super) struct Scans {
+    pub(super) schedules: Mutex<Option<Scan>>,
+    pub(super) mentions: Mutex<Option<Mentions>>,
 }
 
 /// Starts the purge tasks, which run until they are aborted. They do not wake up periodically unless something has
@@ -93,7 +104,9 @@ pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()
         interval_us: i64::try_from(interval_us).unwrap_or(i64::MAX),
         ticks: AlignedInterval::every(TICK_INTERVAL),
         rebuilds: deps.views.map(|views| Arc::new(Rebuilds(views))),
-        scans: (0..shards).map(|_| Mutex::new(None)).collect(),
+        scans: (0..shards).map(|_| Scans::default()).collect(),
+        reading: Mutex::new(()),
+        bytes_per_second: settings.bytes_per_second,
         has_scans: Notify::new(),
     });
     (service.router).serve_leader_calls(Call::SERVICE, Arc::<Service>::downgrade(&service));
@@ -130,20 +143,24 @@ impl Service {
         purger::run(&self, &leadership).await;
     }
 
-    pub(super) fn scan(&self, shard: ShardId) -> Result<&Mutex<Option<Scan>>, Failure> {
+    pub(super) fn scans(&self, shard: ShardId) -> Result<&Scans, Failure> {
         let index = usize::try_from(shard).unwrap_or(usize::MAX);
         (self.scans.get(index)).ok_or_else(|| internal("there is no such shard"))
     }
 
-    /// Drops cached scans of scheduled commands once they expire.
+    /// Drops cached scans once they expire.
     async fn expire_scans(self: Arc<Self>) {
         loop {
             self.has_scans.notified().await;
             tokio::time::sleep(SCAN_LIFETIME).await;
-            for scan in &self.scans {
-                let mut scan = scan.lock().await;
+            for scans in &self.scans {
+                let mut mentions = scans.mentions.lock().await;
+                mentions.take_if(|it| it.has_expired());
+                let has_mentions = mentions.is_some();
+                drop(mentions);
+                let mut scan = scans.schedules.lock().await;
                 scan.take_if(|scan| scan.has_expired());
-                if scan.is_some() {
+                if has_mentions || scan.is_some() {
                     self.has_scans.notify_one();
                 }
             }
@@ -171,6 +188,9 @@ impl Service {
             } => {
                 let purged = schedules::purge_foreign(self, leadership, &targets, age);
                 reply.with(Box::pin(purged).await?)
+            }
+            Call::ForgetInClaims(targets, reply) => {
+                reply.with(Box::pin(forgetting::in_shard(self, leadership, &targets)).await?)
             }
             Call::Summarize(log, reply) => reply.with(pages.summarize(log).await?),
             Call::Claims(after, reply) => reply.with(pages.claims(after).await?),
@@ -266,7 +286,10 @@ impl LeaderService for Service {
     fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
         Box::pin(async move {
             let call = Call::decode(&request)?;
-            let stores = matches!(call, Call::Request(_) | Call::PurgeSchedules { .. });
+            let stores = matches!(
+                call,
+                Call::Request(_) | Call::PurgeSchedules { .. } | Call::ForgetInClaims(..)
+            );
             let answer = Box::pin(self.answer(&leadership, call));
             match stores {
                 true => answer.await,

@@ -19,6 +19,7 @@ mod start_over;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_actors::format::erasure::claims;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::ShardId;
@@ -396,6 +397,10 @@ fn check_indexed(disk: &dyn Disk, id: ShardId, records: &[AppliedRecord]) -> Res
     let runs: Vec<_> = index::runs(records).collect();
     for (first, _, expected) in runs.iter().rev().take(VERIFIED_RUNS) {
         let record = &first.record;
+        // A purge may have split such a run since it was indexed.
+        if claims::is_sparse(&record.stream) || claims::is_void(record) {
+            continue;
+        }
         rows::stream_key(&mut key, id, &record.stream, record.first_sequence);
         let row = disk.get(Table::Index, &key).map_err(ReadError::Disk)?;
         let row = row.map(|row| StreamRow::open(&row)).transpose();

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use phalanx_actors::format::erasure;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_base::util::failpoints::crash_point;
@@ -39,7 +40,7 @@ impl Journal {
     /// When a log or a file cannot be read or rewritten. A later step tries again.
     #[doc(hidden)]
     pub fn purge_step(&self, max_bytes: usize) -> Result<PurgeStep, JournalError> {
-        self.0.purger.lock().step(&self.0.shared, max_bytes)
+        self.0.purger.lock().step(self, max_bytes)
     }
 
     /// Waits until [`Journal::purge_step`] may have new work. Supports only one waiter.
@@ -95,7 +96,8 @@ impl Purger {
         self.writes.load(Ordering::SeqCst) > 0
     }
 
-    fn step(&mut self, shared: &Arc<Shared>, max_bytes: usize) -> Result<PurgeStep, JournalError> {
+    fn step(&mut self, journal: &Journal, max_bytes: usize) -> Result<PurgeStep, JournalError> {
+        let shared = &journal.0.shared;
         if shared.queue.is_closed() {
             return Ok(PurgeStep::Idle);
         }
@@ -122,13 +124,20 @@ impl Purger {
                     wait("scanning a shard's log for erased data has failed")
                 }
                 Some(cursor) if !is_settled(shard, cursor) => wait("the replica is behind"),
+                Some(_) if journal.0.format.accepted() < erasure::FORMAT => {
+                    wait("a member still runs an earlier release");
+                }
                 Some(_) if shared.is_full() => {
                     wait("the disk is full");
                     // The scan itself may have filled the disk, since the old versions of redacted rows remain.
                     // A clean-up frees their space.
                     is_due |= !self.is_cleaned_up && progress.scan.is_some();
                 }
-                Some(cursor) => return self.scan(shared, epoch, progress, cursor, max_bytes),
+                Some(cursor) => {
+                    let raised = journal.raise_format(erasure::FORMAT);
+                    raised.map_err(|error| JournalError::Io(Arc::new(error)))?;
+                    return self.scan(shared, epoch, progress, cursor, max_bytes);
+                }
                 // A crash has rolled the index back to before the purge record, so the index still holds
                 // effects that this record removes. Delay the clean-up until the index has caught up.
                 None if indexed < progress.redacted && progress.redacted > progress.purged => {
@@ -161,8 +170,8 @@ impl Purger {
         let wanted = (epoch, cursor.until.position);
         self.scanner.take_if(|(made_for, _)| *made_for != wanted);
         if self.scanner.is_none() {
-            // Flush, to make earlier snapshot deletions durable. The scan cannot delete a snapshot that already
-            // appears deleted, so one that a crash brought back would survive the purge.
+            // Flush, so that no crash brings back a snapshot that already appears deleted, or makes the indexer
+            // repeat records whose rows the scan deletes.
             shared.disk.flush().map_err(disk_failed)?;
         }
         let chunk = match self.read_chunk(shared, epoch, progress.purged, cursor, max_bytes) {

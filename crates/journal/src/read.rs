@@ -13,4 +13,5 @@ mod requests;
 pub(super) mod scrub;
 mod selection;
 mod snapshots;
-mod stream;
+mod sparse;
+pub(super) mod stream;

@@ -337,11 +337,7 @@ mod tests {
 
         let quotes = |record: &Record| String::from_utf8_lossy(&record.bytes).contains("Lovelace");
         assert!(quotes(&record) && !quotes(&redacted));
-        assert_eq!(redacted.bytes.len(), record.bytes.len());
-        assert_eq!(
-            erasure::original_checksum(&redacted),
-            erasure::original_checksum(&record)
-        );
+        assert_eq!(erasure::original_length(&redacted), record.bytes.len());
         assert!(!erasure::is_erased(&redacted));
         let mut content = Content::default();
         content.fold(&redacted).unwrap();

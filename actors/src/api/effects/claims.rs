@@ -17,6 +17,10 @@ pub(crate) fn id(namespace: &str, value: &str) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// The type in the owner `_purged/TYPE`, which holds the values that purged aggregates of a type left unreleased.
+#[doc(hidden)]
+pub const PURGED_OWNER: &str = "_purged";
+
 /// The claim of one value.
 #[derive(Debug)]
 pub struct Claim;
@@ -49,6 +53,10 @@ pub enum ClaimCommand {
         /// The aggregate, as `type/id`.
         owner: String,
     },
+    /// Passes the value from its holder to a [`PURGED_OWNER`]. The holder is not named, since the record's
+    /// fingerprint would confirm it.
+    #[doc(hidden)]
+    Forget {},
 }
 
 /// What happened to a claim.
@@ -94,7 +102,12 @@ impl Aggregate for Claim {
             (ClaimCommand::Release { owner }, Some(holder)) if owner == *holder => {
                 Ok(vec![ClaimEvent::Released {}])
             }
-            (ClaimCommand::Claim { .. } | ClaimCommand::Release { .. }, _) => Ok(Vec::new()),
+            (ClaimCommand::Forget {}, Some(holder)) => {
+                let aggregate_type = holder.split('/').next().unwrap_or_default();
+                let owner = format!("{PURGED_OWNER}/{aggregate_type}");
+                Ok(vec![ClaimEvent::Claimed { owner }])
+            }
+            _ => Ok(Vec::new()),
         }
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::{REDACTED_BOOKKEEPING, rewrite};
+use super::{REDACTED_BOOKKEEPING, plain_head, rewrite, short_head};
 use crate::api::names::StreamName;
 use crate::format::codec::{self, CodecError};
 use crate::format::record::{EncodedEvents, Record, RecordView};
@@ -35,6 +35,7 @@ type Letter = BTreeMap<String, Box<RawValue>>;
 pub(super) fn redact(
     record: &Record,
     is_erased: &dyn Fn(&StreamName) -> bool,
+    is_short: bool,
 ) -> Result<Option<Record>, CodecError> {
     let view = RecordView::open(&record.bytes)?;
     let (mut events, mut is_changed) = (Vec::new(), false);
@@ -53,7 +54,11 @@ pub(super) fn redact(
     }
     let events = EncodedEvents::unchecked(REDACTED_BOOKKEEPING, &events)?;
     let section = codec::to_bytes(&view.effects()?)?;
-    rewrite(record, &view, &events, &section).map(Some)
+    let (head, request_id) = match is_short {
+        true => (short_head(record, &view, true), None),
+        false => (plain_head(record, &view), view.request_id()?),
+    };
+    rewrite(record, &head, request_id, &events, &section).map(Some)
 }
 
 /// Clears the reasons of erased aggregates in `json`, an array of dead letters. Returns whether it changed any.

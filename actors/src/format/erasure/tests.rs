@@ -139,10 +139,16 @@ fn redacted(record: &Record, id: &str) -> Record {
     let after = without(record, id).unwrap();
     assert_eq!(without(&after, id), None);
     assert_eq!(Record::from_stored(after.bytes.clone()).unwrap(), after);
-    assert_eq!(after.bytes.len(), record.bytes.len());
-    assert_eq!(original_checksum(&after), original_checksum(record));
+    assert_eq!(original_length(&after), original_length(record));
+    assert!(after.bytes.len() <= record.bytes.len() && needs_format(&after));
+    assert_eq!(original_checksum(&after), 0);
     let kept = |of: &Record| Record {
-        flags: of.flags & !(FLAG_METADATA | FLAG_STATE_HASH),
+        flags: of.flags & (FLAG_CREATED | FLAG_EFFECTS),
+        key_hash: if has_lasting_key(record) {
+            of.key_hash
+        } else {
+            0
+        },
         bytes: bytes::Bytes::new(),
         ..of.clone()
     };
@@ -178,12 +184,39 @@ fn a_stub_keeps_the_place_of_its_record_and_nothing_of_its_content() {
     assert_eq!(lost_effects(&after).unwrap(), [sent]);
     assert_eq!(lost_effects(&record).unwrap(), []);
     let view = RecordView::open(&after.bytes).unwrap();
-    assert_eq!(view.request_id().unwrap(), Some(77));
+    assert_eq!(view.request_id().unwrap(), None);
     assert_eq!(view.step_id().unwrap(), None);
 }
 
 #[test]
-fn the_smallest_record_has_room_for_its_stub() {
+fn a_hidden_record_keeps_its_key_and_checksum_until_it_is_purged() {
+    let record = events_of(&patient("a"), "b");
+    let hidden = stub(&record).unwrap();
+    assert_forgotten(&hidden);
+    assert_eq!(original_checksum(&hidden), original_checksum(&record));
+    assert!(hidden.key_hash == record.key_hash && !needs_format(&hidden));
+    let view = RecordView::open(&hidden.bytes).unwrap();
+    assert_eq!(view.request_id().unwrap(), Some(77));
+}
+
+#[test]
+fn a_padded_stub_of_an_earlier_release_becomes_the_short_one() {
+    let record = events_of(&patient("a"), "b");
+    let hidden = stub(&record).unwrap();
+    let (version, payload) = codec::open(codec::ValueType::Record, &hidden.bytes).unwrap();
+    let mut padded = codec::draft(codec::ValueType::Record, version, 0, |out| {
+        out.extend_from_slice(payload);
+        out.resize(record.bytes.len(), 0);
+        Ok(())
+    })
+    .unwrap();
+    codec::finish(&mut padded);
+    let padded = Record::from_stored(padded.into()).unwrap();
+    assert_eq!(redacted(&padded, "a"), redacted(&record, "a"));
+}
+
+#[test]
+fn a_stub_loses_an_ordinary_key() {
     let stream = patient("a");
     let head = RecordHead {
         command: "",
@@ -193,6 +226,8 @@ fn the_smallest_record_has_room_for_its_stub() {
     };
     let after = redacted(&sealed(Draft::new(&head, 1, &[()])), "a");
     assert_eq!(lost_effects(&after).unwrap(), []);
+    assert_eq!(RecordView::open(&after.bytes).unwrap().head.key, "");
+    assert_eq!(after.flags, FLAG_GENERATED_KEY);
 }
 
 #[test]
@@ -264,7 +299,10 @@ fn a_header_loses_its_request_for_any_participant_and_stays_a_header() {
     assert_eq!(without(&record, "c"), None);
     let after = redacted(&record, "b");
     assert_forgotten(&after);
-    assert_eq!(after, redacted(&record, "a"));
+    // The key belongs to the first participant.
+    let key = |of: &Record| RecordView::open(&of.bytes).unwrap().head.key.to_owned();
+    assert_eq!([key(&after), key(&redacted(&after, "a"))], ["k", ""]);
+    assert_eq!(redacted(&after, "a"), redacted(&record, "a"));
     assert_eq!(group::members(&after), 1);
     let items = group::items(&RecordView::open(&after.bytes).unwrap()).unwrap();
     assert_eq!(items, (header.participants, header.items));
@@ -296,17 +334,17 @@ fn reasons_are_cut_by_source_in_any_order() {
 
 #[test]
 fn a_purge_record_lists_a_bounded_number_of_streams() {
-    let (stream, listed) = (bookkeeping(), vec![patient("a"), patient("b")]);
+    let (stream, listed) = (bookkeeping(), Purge::from(vec![patient("a"), patient("b")]));
     let outcomes = vec![cause("a").unwrap().position];
     let record = sealed(purge_record(&stream, 1, 9, &listed, outcomes.clone()));
-    assert_eq!(purge(&record).unwrap().streams, listed);
+    assert_eq!(purge(&record).unwrap(), listed);
     assert_eq!(effects::dependencies(&record).unwrap(), outcomes);
     assert_eq!(group::members(&record), 0);
     assert_eq!(without(&record, "a"), None);
     assert_eq!(purge(&receipt(&patient("a"), "b")), None);
     let many = vec![patient("a"); MAX_PURGE_STREAMS + 1];
-    assert!(purge_record(&stream, 1, 9, &many[1..], Vec::new()).is_ok());
-    assert!(purge_record(&stream, 1, 9, &many, Vec::new()).is_err());
+    assert!(purge_record(&stream, 1, 9, &many[1..].to_vec().into(), Vec::new()).is_ok());
+    assert!(purge_record(&stream, 1, 9, &many.into(), Vec::new()).is_err());
 }
 
 #[test]
@@ -339,29 +377,29 @@ fn the_stored_bytes_are_unchanged() {
     assert_eq!(parts(&record), (vec![0xfd, 0xff], payload));
 
     let request = [&[0; 2][..], &record.bytes[9..HEADER_LEN], &[0; 12][..]].concat();
-    let payload = [
-        name,
-        &request,
-        flags_and_trace,
-        no_event,
-        no_section,
-        &[0; 6][..],
-    ]
-    .concat();
+    let payload = [name, &request, flags_and_trace, no_event, no_section].concat();
     assert_eq!(parts(&stub(&record).unwrap()), (vec![0xfc, 0xff], payload));
 
-    let record = sealed(purge_record(
-        &bookkeeping(),
-        1,
-        9,
-        &[patient("a")],
-        Vec::new(),
-    ));
-    assert!(
-        record
-            .bytes
-            .ends_with(b"\x11\0\0\0\0\0\0\0\0\0\x01\x09patient\0a")
-    );
+    let short = redacted(&record, "a");
+    let request = [&[0; 6][..], &[71, 0, 0, 0], &[0; 8][..]].concat();
+    let payload = [name, &request, flags_and_trace, no_event, no_section].concat();
+    assert_eq!(parts(&short), (vec![0xfc, 0xff], payload));
+
+    let mut listed = Purge {
+        streams: vec![patient("a")],
+        claims: None,
+    };
+    let record = sealed(purge_record(&bookkeeping(), 1, 9, &listed, Vec::new()));
+    assert!((record.bytes).ends_with(b"\x11\0\0\0\0\0\0\0\0\0\x01\x09patient\0a"));
+    assert!(purge(&record).unwrap() == listed && !needs_format(&record));
+    listed.claims = Some(ClaimPurge {
+        holders: vec![patient("b")],
+        records: vec![(9, 7)],
+        losses: vec![cause("a").unwrap().position],
+    });
+    let record = sealed(purge_record(&bookkeeping(), 1, 9, &listed, Vec::new()));
+    assert!((record.bytes).ends_with(b"\x09patient\0a\x01\x09patient\0b\x01\x12\x07\x01\x03\x08"));
+    assert!(purge(&record).unwrap() == listed && needs_format(&record));
     let stub = redacted(&events_of(&patient("a"), "b"), "a");
     let cut = redacted(&receipt(&patient("a"), "b"), "a");
     let versions = [stub, cut, record].map(|record| version(&record));

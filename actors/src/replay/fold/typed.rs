@@ -102,3 +102,13 @@ pub fn decode_events<A: Aggregate>(
 ) -> Result<Vec<Upcast<A::Event>>, CodecError> {
     Native::<A>::new().decode_typed(view)
 }
+
+/// The last event of a hidden aggregate's record.
+///
+/// # Errors
+/// As for [`decode_events`], and when the record has no event.
+pub fn last_event<A: Aggregate>(record: &Record) -> Result<A::Event, CodecError> {
+    let last = decode_events::<A>(&RecordView::open(&record.bytes)?)?.pop();
+    let last = last.and_then(|it| it.into_events().into_iter().last());
+    last.ok_or_else(|| CodecError::decoding("the record has no event"))
+}

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use super::keys::{Keys, nameless_view};
-use super::message::{AggregateMessage, CommandMessage, Instruction};
+use super::message::{AggregateMessage, CommandMessage, Instruction, Key};
 use super::refusal::store_receipt;
 use super::request::Request;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, EventView, Failure};
 use crate::format::effects::transactions;
-use crate::format::erasure::{ERASED_CODE, ERASED_EVENT};
+use crate::format::erasure::{ERASED_CODE, ERASED_EVENT, is_shortened};
 use crate::format::idempotency::Fingerprint;
 use crate::format::lasting::{Outcome, Receipt, Refusal};
 use crate::format::record::{CommandMetadata, Record, RecordView};
@@ -38,13 +38,17 @@ pub(crate) struct Erased {
     /// Identifies this aggregate's latest write in the sequencer, so that replies can wait for it to commit. The write
     /// is the tombstone or a later receipt. 0 if nothing was written since the tombstone was loaded from the journal.
     pub(super) ticket: u64,
+    /// Whether a purge had shortened the stream's first record when it was loaded.
+    pub(super) is_shortened: bool,
 }
 
 impl Erased {
     /// Loads the tombstone of an erased stream.
     pub(super) async fn load(stream: &StreamName, term: &ShardTerm) -> Result<Self, Failure> {
-        let last = last_record(&*term.services().journal, term.shard(), stream).await;
-        let last = last.map_err(|error| LoadError::from(error).into_failure(stream))?;
+        let (journal, shard) = (&*term.services().journal, term.shard());
+        let failure = |error| LoadError::from(error).into_failure(stream);
+        let first = (journal.fetch_stream(shard, stream, 1, 1).await).map_err(failure)?;
+        let last = last_record(journal, shard, stream).await.map_err(failure)?;
         let last = last.ok_or_else(|| Failure::erased(stream))?;
         let view = RecordView::open(&last.bytes);
         Ok(Self {
@@ -55,7 +59,17 @@ impl Erased {
             },
             keys: Keys::default(),
             ticket: 0,
+            is_shortened: first.first().is_some_and(is_shortened),
         })
+    }
+
+    /// Whether a purge may have removed the key, so that nobody can tell whether it was used. A restored cluster can
+    /// have shortened records without a purge record.
+    pub(super) fn may_have_lost(&self, key: &Key, stream: &StreamName, term: &ShardTerm) -> bool {
+        let (journal, tombstone) = (&term.services().journal, self.tombstone.position);
+        !key.is_new
+            && key.lasting.is_none()
+            && (self.is_shortened || journal.is_listed_for_purge(term.shard(), stream, tombstone))
     }
 
     /// Answers a command or a read. `stored` holds the journal's records for the command's idempotency key.
@@ -115,6 +129,9 @@ impl Erased {
         stored: &[Record],
     ) -> Result<Accepted, Failure> {
         let erased = Failure::erased(stream);
+        if self.may_have_lost(&message.key, stream, term) {
+            return Err(erased.with_used_key());
+        }
         let earlier = self
             .keys
             .earlier_reply(rules, stream, term, message, stored)?;

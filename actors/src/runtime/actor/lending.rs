@@ -140,6 +140,10 @@ impl Lend {
         self.place == 0 || earlier.reply.is_some() || earlier.is_reordered
     }
 
+    pub(super) fn key(&self) -> &Key {
+        &self.barrier.request.key
+    }
+
     /// Records whether this participant may have stored the transaction's idempotency key. `stored` holds the
     /// participant's journal records under that key.
     pub(super) fn check_key(&mut self, keys: &Keys, stored: &[Record]) {

@@ -36,6 +36,7 @@ use crate::api::request::{
 use crate::api::transaction::members::AnyCommand;
 use crate::format::codec::CodecError;
 use crate::format::effects::{Section, StoredEffect};
+use crate::format::erasure::claims::is_claim;
 use crate::format::lasting::Receipt;
 use crate::format::record::CommandMetadata;
 use crate::format::state_hash::Hasher;
@@ -227,16 +228,18 @@ impl Live {
         };
         let request = owned.borrowed();
         let is_erasure = matches!(command, Instruction::Erase);
+        // A claim without records counts as new, although its sequence numbers may begin higher.
+        let is_new_claim = || self.folded.position == 0 && is_claim(stream);
+        let is_met =
+            holds(precondition, self.folded.sequence) || (is_new_claim() && holds(precondition, 0));
         let plan = match command {
             Instruction::Answer(answer) => Ok(Plan::Answer(*answer)),
             Instruction::Erase if !self.has_events() && !stored.has_requests => {
                 Ok(Plan::Answer(erasure::not_found(request.key)))
             }
-            _ if !holds(precondition, self.folded.sequence) => {
-                Ok(Plan::Answer(Answer::SequenceMismatch {
-                    current_sequence_number: self.folded.sequence,
-                }))
-            }
+            _ if !is_met => Ok(Plan::Answer(Answer::SequenceMismatch {
+                current_sequence_number: self.folded.sequence,
+            })),
             Instruction::Decide(command) => {
                 let plan =
                     fold::guarded(|| self.plan(stream, shard_term, command, &request, now_us));

@@ -4,11 +4,12 @@
 //! A note holds only names, positions and times, so it is never purged. Its name determines its content, so any leader
 //! may rewrite it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use futures_util::{StreamExt as _, stream};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure;
+use phalanx_actors::format::erasure::claims::{ClaimFilter, ClaimPurge};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_base::timeline;
@@ -21,6 +22,9 @@ use crate::objects::{self, ShardFolder, TIMELINE_PREFIX, parse_position};
 use crate::store::Store;
 
 const CONCURRENT_READS: usize = 64;
+/// The position that a note gives a tombstone of which it knows only because the shard's claims forget the aggregate.
+/// The aggregate's own shard may be shipped later, and a restore must not bring it back without its claims.
+const UNKNOWN_POSITION: u64 = u64::MAX;
 
 /// An index of the tombstones in one segment.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,14 +42,32 @@ struct Tombstone {
     time_us: i64,
 }
 
+/// The content of a purge record.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum PurgeNote {
+    Streams(Vec<StreamName>),
+    WithClaims {
+        streams: Vec<StreamName>,
+        claims: ClaimPurge,
+    },
+}
+
 /// Writes index objects for the tombstones and purge records that are about to be shipped. Returns whether it wrote
 /// any.
 pub(crate) async fn write_erasure_index(
     folder: &ShardFolder,
     records: &[Record],
 ) -> Result<bool, BackupError> {
-    let is_noted =
-        |it: &&Record| erasure::is_tombstone(it) || timeline::undone_until_us(it).is_some();
+    let holders = |it: &Record| {
+        let claims = erasure::purge(it).and_then(|purge| purge.claims);
+        claims.unwrap_or_default().holders
+    };
+    let is_noted = |it: &&Record| {
+        erasure::is_tombstone(it)
+            || timeline::undone_until_us(it).is_some()
+            || !holders(it).is_empty()
+    };
     let noted: Vec<&Record> = records.iter().filter(is_noted).collect();
     let mut has_written = !noted.is_empty();
     if let (Some(first), Some(last)) = (noted.first(), noted.last()) {
@@ -54,15 +76,18 @@ pub(crate) async fn write_erasure_index(
             undone_until_us: None,
         };
         for record in &noted {
-            match timeline::undone_until_us(record) {
-                None => note.tombstones.push(Tombstone {
-                    stream: record.stream.clone(),
+            let own = (record.stream.clone(), record.first_position);
+            let own = erasure::is_tombstone(record).then_some(own);
+            let others = holders(record).into_iter().map(|it| (it, UNKNOWN_POSITION));
+            for (stream, position) in others.chain(own) {
+                note.tombstones.push(Tombstone {
+                    stream,
                     shard: folder.shard,
-                    position: record.first_position,
+                    position,
                     time_us: record.time_us,
-                }),
-                until_us => note.undone_until_us = note.undone_until_us.max(until_us),
+                });
             }
+            note.undone_until_us = note.undone_until_us.max(timeline::undone_until_us(record));
         }
         let (first, last) = (first.first_position, last.first_position);
         let (notes, shard) = (tombstone_folder(folder.timeline), folder.shard);
@@ -72,8 +97,12 @@ pub(crate) async fn write_erasure_index(
     for record in records {
         if let Some(purge) = erasure::purge(record) {
             let name = purge_index_name(folder, record.first_position);
-            let note = objects::seal(&purge.streams);
-            folder.store.replace(&name, note).await?;
+            let streams = purge.streams;
+            let note = match purge.claims.filter(|it| !it.is_empty()) {
+                Some(claims) => PurgeNote::WithClaims { streams, claims },
+                None => PurgeNote::Streams(streams),
+            };
+            folder.store.replace(&name, objects::seal(&note)).await?;
             has_written = true;
         }
     }
@@ -121,6 +150,10 @@ impl TombstoneIndex {
                 Err(error) => return Err(error),
             }
         }
+        let is_known = |it: &Tombstone| it.position != UNKNOWN_POSITION;
+        let known = notes.tombstones.iter().filter(|it| is_known(it));
+        let known: HashSet<StreamName> = known.map(|it| it.stream.clone()).collect();
+        (notes.tombstones).retain(|it| is_known(it) || !known.contains(&it.stream));
         Ok(notes)
     }
 
@@ -227,6 +260,9 @@ pub(super) struct Purges {
     positions: Vec<u64>,
     /// The position of each stream's newest purge record, by name hash.
     streams: HashMap<[u8; 16], u64>,
+    claims: ClaimFilter,
+    /// The name hashes of the aggregates that the shard's claims have forgotten.
+    holders: HashSet<[u8; 16]>,
 }
 
 impl Purges {
@@ -247,15 +283,21 @@ impl Purges {
         positions.retain(|position| *position <= through);
         let reads = stream::iter(positions).map(|position| async move {
             let name = purge_index_name(folder, position);
-            let read = objects::read::<Vec<StreamName>>(&folder.store, &name).await;
+            let read = objects::read::<PurgeNote>(&folder.store, &name).await;
             (position, read)
         });
         let mut reads = reads.buffered(CONCURRENT_READS);
         let mut purges = Self::default();
         while let Some((position, read)) = reads.next().await {
             match read {
-                Ok(Some(streams)) => {
+                Ok(Some(note)) => {
+                    let (streams, claims) = match note {
+                        PurgeNote::Streams(streams) => (streams, ClaimPurge::default()),
+                        PurgeNote::WithClaims { streams, claims } => (streams, claims),
+                    };
                     purges.positions.push(position);
+                    purges.claims.add(&claims, position);
+                    purges.holders.extend(claims.holders.iter().map(key));
                     for stream in &streams {
                         purges.streams.insert(key(stream), position);
                     }
@@ -271,8 +313,9 @@ impl Purges {
         self.positions.binary_search(&position).is_ok()
     }
 
+    /// Whether a purge of this shard has removed anything of the stream, or is about to.
     pub(super) fn lists(&self, stream: &StreamName) -> bool {
-        self.streams.contains_key(&key(stream))
+        self.streams.contains_key(&key(stream)) || self.holders.contains(&key(stream))
     }
 
     /// Returns `record` without the content that later purge records have removed, or `None` if it is unaffected.
@@ -281,7 +324,7 @@ impl Purges {
             let purge = self.streams.get(&key(stream));
             purge.is_some_and(|position| *position > record.first_position)
         };
-        erasure::redact(record, &is_purged)
+        erasure::purged(record, &is_purged, &self.claims)
     }
 }
 

@@ -108,7 +108,7 @@ impl Purger {
             (self.marker.goal, self.marker.cursor) = (self.newest, 0);
         }
         let (goal, resumed_at) = (self.marker.goal, self.marker.cursor);
-        self.folder.raise_format().await?;
+        self.folder.raise_format(objects::SHORTENED_FORMAT).await?;
         self.is_versioned = self.marker.write(&self.folder).await?;
         let purges = Arc::new(Purges::read(&self.folder, goal).await?);
         let mut listed = self.folder.list_all(goal).await?;
@@ -243,10 +243,12 @@ pub(crate) async fn find_unpurged(folder: &ShardFolder) -> Result<Option<String>
     }
     let purges = Arc::new(Purges::read(folder, scanned).await?);
     for object in folder.list_all(scanned).await? {
-        let segment = match folder.read(object).await {
+        let mut segment = match folder.read(object).await {
             Err(error) if error.is_damage() => continue,
             read => read?,
         };
+        // What an earlier release has redacted is longer, but holds no data.
+        segment.records.retain(|it| !erasure::is_redacted(it));
         if let Some(found) = redact(&purges, segment).await? {
             let store = &folder.store;
             return Ok(Some(format!(

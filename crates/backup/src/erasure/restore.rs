@@ -127,10 +127,8 @@ impl ErasedAggregates {
             };
             purges.push(Purges::read(&folder, u64::MAX).await?);
         }
-        let layout = manifest.layout();
         for (stream, erased) in &mut self.streams {
-            let of_shard = purges.get(stream.shard_in(&layout) as usize);
-            erased.is_final = of_shard.is_some_and(|purges| purges.lists(stream));
+            erased.is_final = purges.iter().any(|of_shard| of_shard.lists(stream));
         }
         Ok(())
     }

@@ -123,7 +123,7 @@ impl Shard {
     }
 
     async fn list(&mut self, id: &str) {
-        let (own, listed) = (name("_effects", "1"), [person(id)]);
+        let (own, listed) = (name("_effects", "1"), vec![person(id)].into());
         let (sequence, time_us) = (self.sequence(&own), self.time_us());
         let draft = erasure::purge_record(&own, sequence, time_us, &listed, Vec::new());
         self.ship(draft.unwrap()).await;
@@ -314,6 +314,32 @@ async fn only_erasures_that_no_purge_record_lists_are_undone() {
         .map(|it| (it.stream.id(), it.first_sequence));
     assert_eq!(Vec::from_iter(places), [("ada", 1), ("bob", 2)]);
     assert_eq!((erased.report().erased, erased.report().undone), (2, 0));
+}
+
+#[tokio::test]
+async fn an_aggregate_that_claims_have_forgotten_stays_erased_without_its_tombstone() {
+    let mut shard = Shard::new().await;
+    shard.command("ada").await;
+    shard.erase("bob").await;
+    let purge = erasure::Purge {
+        streams: Vec::new(),
+        claims: Some(erasure::claims::ClaimPurge {
+            holders: vec![person("ada"), person("bob")],
+            records: vec![(1, 1)],
+            losses: Vec::new(),
+        }),
+    };
+    let draft = erasure::purge_record(&name("_effects", "1"), 1, 3, &purge, Vec::new());
+    shard.ship(draft.unwrap()).await;
+    let erasures = shard.erasures(0).await;
+    let times_us = ["ada", "bob"].map(|id| erasures.times_us[&person(id)]);
+    assert_eq!(times_us, [3, 2]);
+    let (mut erased, manifest) = (
+        ErasedAggregates::new(erasures),
+        Manifest::new("c", &Layout::new(1), 0),
+    );
+    let undone = erased.undo(&shard.folder.store, &manifest).await.unwrap();
+    assert!(undone.is_empty(), "{undone:?}");
 }
 
 #[tokio::test]

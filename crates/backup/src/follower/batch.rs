@@ -5,7 +5,7 @@ use std::mem;
 use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
-use phalanx_actors::format::erasure::{self, PURGE_REQUEST_TYPE};
+use phalanx_actors::format::erasure::{self, PURGE_REQUEST_TYPE, Purge};
 use phalanx_actors::format::modules::{self, MODULES_TYPE};
 use phalanx_actors::format::phase::{self, PHASE_TYPE, Phase};
 use phalanx_actors::format::record::{Draft, Record};
@@ -95,7 +95,7 @@ impl Batch {
             Placement::Local => self.inherit(record)?,
             Placement::SplitHeader => {}
             Placement::Updates(updates) => match erasure::purge(record) {
-                Some(purge) => self.push_purge(record.time_us, purge.streams)?,
+                Some(purge) => self.push_purge(record.time_us, purge)?,
                 None => self.push_updates(record.time_us, updates)?,
             },
         }
@@ -150,12 +150,13 @@ impl Batch {
         Ok(())
     }
 
-    fn push_purge(&mut self, time_us: i64, mut streams: Vec<StreamName>) -> Result<(), CopyError> {
-        streams.retain(|stream| self.layout.shard_of(stream) == self.shard);
-        if !streams.is_empty() {
+    /// Every new shard gets the part for the claims, since that does not name them.
+    fn push_purge(&mut self, time_us: i64, mut purge: Purge) -> Result<(), CopyError> {
+        (purge.streams).retain(|stream| self.layout.shard_of(stream) == self.shard);
+        if !purge.streams.is_empty() || purge.claims.as_ref().is_some_and(|it| !it.is_empty()) {
             let sequence = self.next_sequence();
             let draft =
-                erasure::purge_record(&self.bookkeeping, sequence, time_us, &streams, vec![])?;
+                erasure::purge_record(&self.bookkeeping, sequence, time_us, &purge, vec![])?;
             self.push_draft(draft);
         }
         Ok(())
@@ -220,7 +221,7 @@ impl Batch {
         // Redact the dead letters of aggregates that belong to other shards. If such an aggregate were erased, its
         // data would never be purged from this shard.
         let is_elsewhere = |stream: &StreamName| self.layout.shard_of(stream) != self.shard;
-        let redacted = erasure::redact(&renamed, &is_elsewhere)?;
+        let redacted = erasure::without_reasons(&renamed, &is_elsewhere)?;
         self.push_bytes(redacted.unwrap_or(renamed).bytes);
         Ok(())
     }

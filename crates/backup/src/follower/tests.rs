@@ -315,7 +315,7 @@ async fn a_shards_own_records_are_divided_among_its_children() {
     let updates = vec![Update::Pause(true), settle];
     let draft = effects::update_record(&bookkeeping(), 1, 1, updates.clone(), vec![]);
     pair.push(0, draft.unwrap());
-    let draft = erasure::purge_record(&bookkeeping(), 2, 1, &accounts, vec![]);
+    let draft = erasure::purge_record(&bookkeeping(), 2, 1, &accounts.to_vec().into(), vec![]);
     pair.push(0, draft.unwrap());
     for id in ["marker.0", "marker.1"] {
         let stream = StreamName::new(modules::MODULES_TYPE, id).unwrap();

@@ -10,7 +10,7 @@ use phalanx_base::util::blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::compression::{self, compress};
-use super::{Object, ShardFolder};
+use super::{COMPRESSED_FORMAT, Object, ShardFolder};
 use crate::error::BackupError;
 
 const SEGMENT_MAGIC: &[u8] = b"PHXSEG1\n";
@@ -83,7 +83,7 @@ impl ShardFolder {
             last: Some(span.last),
             size: bytes.len() as u64,
         };
-        self.raise_format().await?;
+        self.raise_format(COMPRESSED_FORMAT).await?;
         self.store.create(&self.object_name(pack), bytes).await?;
         if self.raw_segment(pack).await? != *raw_segment {
             return Err(self.damaged(

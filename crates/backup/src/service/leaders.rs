@@ -29,7 +29,7 @@ pub(super) enum Call {
     /// Answered with the [`hash`] of the shard's first record, if it has one. Only a member of 0.6.0 asks, while
     /// its directory is below format 3.
     FirstRecord(#[serde(skip)] Reply<Option<u64>, Json>),
-    /// Returns the first record's original checksum, which survives a purge.
+    /// Returns the first record's original checksum, or 0 if a purge has shortened it.
     FirstChecksum(#[serde(skip)] Reply<Option<u32>, Json>),
 }
 

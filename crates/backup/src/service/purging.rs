@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use phalanx_actors::format::erasure;
 use phalanx_base::util::Backoff;
 use phalanx_net::NodeId;
 use tokio::sync::Mutex;
@@ -85,7 +86,9 @@ async fn purge(worker: &Worker, slot: &Slot, merging: &Mutex<()>) -> Result<bool
         return Ok(false);
     };
     purger.confirm().await?;
-    while purger.needs_scan() {
+    // A member of the last release could not continue a backup with shortened records.
+    let router = &worker.leaders.router;
+    while purger.needs_scan() && router.require_format(erasure::FORMAT, "a purge").is_ok() {
         let _turn = worker.purge_lock.lock().await;
         let _merging = merging.lock().await;
         Box::pin(purger.scan()).await?;

@@ -300,18 +300,19 @@ impl Worker {
             // stopped.
             let own = timeline::record_at(&*slot.feed, shard, 1).await;
             let checksum = oldest.records.first().map(original_checksum);
-            let is_same = match own {
-                Ok(Some(first)) => Ok(Some(original_checksum(&first)) == checksum),
-                _ => {
-                    let first = self.leaders.first_checksum(shard).await;
-                    first.map(|first| first == checksum)
-                }
+            let own = match own {
+                Ok(Some(first)) => Ok(Some(original_checksum(&first))),
+                _ => self.leaders.first_checksum(shard).await,
             };
-            let is_same = is_same.map_err(|failure| BackupError::Leader {
+            let own = own.map_err(|failure| BackupError::Leader {
                 shard,
                 reason: failure.detail,
             })?;
-            if !is_same {
+            // A purge has dropped the checksum, so another shard must tell.
+            if own.is_some() && [own, checksum].contains(&Some(0)) {
+                continue;
+            }
+            if own != checksum {
                 let object = self.store.locate(&oldest.name);
                 return Err(BackupError::Foreign { object });
             }
@@ -366,7 +367,7 @@ impl Worker {
     ) -> Result<(), BackupError> {
         let (folder, stored) = (self.folder(slot.shard), slot.progress().stored);
         // The manifest may have been put back from an old copy, with a format that is too low for its objects.
-        Box::pin(folder.raise_format()).await?;
+        Box::pin(folder.raise_format(crate::objects::COMPRESSED_FORMAT)).await?;
         let noted = folder.required_head().await?.position;
         let end = noted.max(stored.unwrap_or(0));
         upkeep.check(end).await?;

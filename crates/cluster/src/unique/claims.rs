@@ -94,7 +94,7 @@ pub(super) struct Claim {
     pub(super) generation: u64,
     pub(super) holders: Vec<String>,
     lost_at: Vec<(ShardId, u64)>,
-    has_undecided: bool,
+    pub(super) has_undecided: bool,
 }
 
 impl Claim {
@@ -170,6 +170,15 @@ impl Claim {
         if !self.lists(aggregate) {
             self.holders.push(aggregate.id().to_owned());
         }
+        self.store(router, stream).await
+    }
+
+    /// Stores the claim. Returns `None` if it has changed since it was read.
+    pub(super) async fn store(
+        self,
+        router: &Router,
+        stream: &StreamName,
+    ) -> Result<Option<Position>, Failure> {
         let unchanged = Precondition::AtSequence(self.generation);
         let change = ClaimChange::Listed {
             holders: self.holders,

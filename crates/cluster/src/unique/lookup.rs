@@ -59,7 +59,7 @@ pub(super) async fn holders(
 
 /// Fails if the values of one of these aggregates cannot be computed. It then answers that it has any value, even one
 /// that it gave up. So this asks about a stream that is no claim, which also works with a leader of protocol 11.
-async fn require_readable(
+pub(super) async fn require_readable(
     router: &Router,
     code: &UniqueCode,
     ids: &[String],

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use phalanx_actors::Aggregate as _;
-use phalanx_actors::effects::claims::Claim;
+use phalanx_actors::effects::claims::{Claim, PURGED_OWNER};
 use phalanx_actors::format::effects;
 use phalanx_actors::format::erasure::{self, REFUSED_CODE};
 use phalanx_actors::format::lasting::Cause;
@@ -126,6 +126,14 @@ impl Pages<'_> {
     ) -> Result<Vec<OrphanedClaim>, Failure> {
         let mut kept = Vec::new();
         for held in all {
+            if held.owner.aggregate_type() == PURGED_OWNER {
+                kept.push(OrphanedClaim {
+                    held,
+                    has_effects: false,
+                    tombstone: None,
+                });
+                continue;
+            }
             // Look the erasure up in the journal's index. If it is there, the effects that it set off are
             // indexed too, so the `has_effects` call below cannot miss them.
             let (shard, owner) = (self.shard, held.owner.clone());

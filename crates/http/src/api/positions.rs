@@ -17,6 +17,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::modules::revision_of;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
@@ -46,10 +47,20 @@ pub(crate) struct Checksum(u64);
 impl Checksum {
     const MIN: u64 = 100_000;
     const COUNT: u64 = 900_000;
+    /// Stands for a record that may have lost its key to a purge, and matches every checksum.
+    const PURGED: Self = Self(Self::MIN);
 
     /// The checksum that identifies the log up to and including this record.
     pub(crate) fn of(record: &Record) -> Self {
-        Self::of_fields(record.time_us, record.key_hash)
+        match erasure::is_shortened(record) {
+            true => Self::PURGED,
+            false => Self::of_fields(record.time_us, record.key_hash),
+        }
+    }
+
+    /// Whether both can identify the same log.
+    pub(crate) fn matches(self, other: Self) -> bool {
+        self == other || [self, other].contains(&Self::PURGED)
     }
 
     fn of_fields(time_us: i64, key_hash: u128) -> Self {
@@ -59,6 +70,9 @@ impl Checksum {
 
     /// Combines the checksums of several shards.
     pub(crate) fn combine(checksums: &[Self]) -> Self {
+        if checksums.contains(&Self::PURGED) {
+            return Self::PURGED;
+        }
         let bytes: Vec<u8> = checksums.iter().flat_map(|c| c.0.to_le_bytes()).collect();
         Self::of_bytes(&bytes)
     }

@@ -5,7 +5,8 @@
 //!    versions, and makes RocksDB count old log rows as garbage in their blob files. A log table file that overlaps no
 //!    other is left alone: the journal takes no RocksDB snapshots, so no file holds two versions of a row.
 //! 3. The live rows of each blob file that has any garbage are copied, as in `reclaim`.
-//! 4. The directory is polled until the old files are gone, since a reader can delay their deletion.
+//! 4. Tiny flushes grow the manifest until RocksDB replaces it, because it names keys of the old files.
+//! 5. The directory is polled until the old files are gone, since a reader can delay their deletion.
 //!
 //! This module does not know what was erased, so it also removes the rows of truncated entries and discarded
 //! replicas.
@@ -63,6 +64,8 @@ enum Stage {
     /// Check that compaction has replaced these table files.
     Tables(BTreeSet<String>),
     Blobs(Blobs),
+    /// Wait until the manifests up to this file number are replaced.
+    Manifest(u64),
     /// Wait until obsolete files up to this file number are deleted.
     Deletion(u64),
 }
@@ -181,6 +184,13 @@ impl CleanUp {
             Stage::Blobs(blobs) => {
                 if let Some(step) = blobs.step(context, self.epoch, ends, &mut self.ranges)? {
                     return Ok(step);
+                }
+                Stage::Manifest(context.manifests()?.into_iter().max().unwrap_or(0))
+            }
+            Stage::Manifest(newest) => {
+                if context.manifests()?.iter().any(|number| number <= newest) {
+                    context.grow_manifest()?;
+                    return Ok(PurgeStep::Progress { bytes: 0 });
                 }
                 let files = context.files()?;
                 Stage::Deletion(files.iter().filter_map(|f| data_file(f)).max().unwrap_or(0))
@@ -308,13 +318,30 @@ impl Context<'_> {
         paths.map_err(DiskError::io)
     }
 
+    fn manifests(&self) -> Result<Vec<u64>, DiskError> {
+        let number = |path: &PathBuf| name(path).strip_prefix("MANIFEST-")?.parse().ok();
+        Ok(self.files()?.iter().filter_map(number).collect())
+    }
+
     /// Flushes all tables, after a dummy write. RocksDB releases old write-ahead logs only when a flush starts a
     /// new one, and it starts a new one only if the current one is not empty.
     fn flush(&self) -> Result<(), DiskError> {
+        self.write_dummy()?;
+        self.disk.flush()
+    }
+
+    fn write_dummy(&self) -> Result<(), DiskError> {
         let mut batch = Batch::default();
         batch.delete(Table::Meta, UNUSED_KEY);
-        self.disk.write(&batch, Durability::Logged)?;
-        self.disk.flush()
+        self.disk.write(&batch, Durability::Logged)
+    }
+
+    /// Adds an edit to the manifest, by flushing the smallest table.
+    fn grow_manifest(&self) -> Result<(), DiskError> {
+        self.write_dummy()?;
+        let missing = || DiskError::Corrupt("the table of votes is missing".to_owned());
+        let meta = self.db.cf_handle(Table::Meta.name()).ok_or_else(missing)?;
+        self.db.flush_cf(meta).map_err(DiskError::io)
     }
 
     /// Compacts the log's level-0 files, if there is enough free space. Each of them spans all shards, so it would
@@ -347,7 +374,7 @@ impl Context<'_> {
     }
 
     /// Returns `Waiting` while an obsolete SST or blob file numbered up to `newest`, or a write-ahead log numbered up
-    /// to `last_log`, still exists. Once they are gone, deletes the `.torn` files and returns `Idle`.
+    /// to `last_log`, still exists. Once they are gone, deletes the `.torn` files and old diagnostics, and returns `Idle`.
     fn await_deletion(&self, newest: u64, last_log: u64) -> Result<PurgeStep, DiskError> {
         let files = self.files()?;
         let tables = self.db.live_files().map_err(DiskError::io)?;
@@ -368,6 +395,13 @@ impl Context<'_> {
         for torn in files.iter().filter(|path| has_extension(path, "torn")) {
             fs::remove_file(torn).map_err(DiskError::io)?;
             phalanx_base::info!(file = %torn.display(), "the purge deleted the saved tail of a torn write");
+        }
+        // Releases up to 0.6.0 let RocksDB log keys.
+        for old in files
+            .iter()
+            .filter(|path| name(path).starts_with("LOG.old"))
+        {
+            fs::remove_file(old).map_err(DiskError::io)?;
         }
         let synced = File::open(self.db.path()).and_then(|dir| dir.sync_all());
         synced.map_err(DiskError::io)?;
@@ -447,6 +481,11 @@ fn ranges_between(table: Table, start: &[u8], ends: BTreeSet<&[u8]>) -> Vec<KeyR
         });
     }
     ranges
+}
+
+fn name(path: &Path) -> &str {
+    let name = path.file_name().and_then(|name| name.to_str());
+    name.unwrap_or_default()
 }
 
 fn has_extension(path: &Path, extension: &str) -> bool {

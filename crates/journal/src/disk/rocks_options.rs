@@ -21,7 +21,7 @@ use phalanx_base::util::cgroup;
 use phalanx_base::util::files::free_bytes;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactionPri,
-    DBCompressionType, DBRecoveryMode, Options, SliceTransform,
+    DBCompressionType, DBRecoveryMode, LogLevel, Options, SliceTransform,
 };
 
 use super::expiry_filter::ExpiryFilterFactory;
@@ -36,6 +36,10 @@ const MAX_SPLIT_SHARDS: u32 = 32;
 /// Starts a new table file for each shard (the key's first four bytes).
 const SPLIT_BY_SHARD: &str =
     "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=4}";
+/// The manifest is written anew when it has grown by half. It has the first and last key of every file since then, so
+/// a purge waits for a new one.
+const MANIFEST_GROWTH: &str = "max_manifest_space_amp_pct=50";
+const MANIFEST_PREALLOCATION_BYTES: usize = 64 << 10;
 /// A compressed block of this size holds about fifty small records. Doubling it would save 4 % of the space,
 /// but slow each point read.
 const LOG_BLOCK_BYTES: usize = 8 << 10;
@@ -82,13 +86,21 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
     // Force a flush when the write-ahead log reaches this size. Otherwise, tables that are rarely written or
     // bypass the write-ahead log would keep its old files from being deleted.
     db.set_max_total_wal_size(3 * size_u64(options.write_buffer_bytes));
+    // At the level `Info`, RocksDB logs keys, which may hold the hash of a value that a purge has removed.
+    db.set_log_level(if cfg!(test) {
+        LogLevel::Info
+    } else {
+        LogLevel::Warn
+    });
     db.set_keep_log_file_num(4);
     db.set_max_log_file_size(16 << 20);
     db.set_stats_dump_period_sec(0);
     // These only help concurrent writers.
     db.set_allow_concurrent_memtable_write(false);
     db.set_enable_write_thread_adaptive_yield(false);
-    db
+    db.set_max_manifest_file_size(1);
+    db.set_manifest_preallocation_size(MANIFEST_PREALLOCATION_BYTES);
+    db.get_options_from_string(MANIFEST_GROWTH).unwrap_or(db)
 }
 
 /// Options for opening a database for writing. RocksDB normally preallocates a write buffer's worth of space

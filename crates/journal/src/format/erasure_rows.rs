@@ -12,11 +12,13 @@
 //! Values are encoded by `effect_rows::seal`, which uses bincode: never reorder their fields.
 
 use phalanx_actors::format::calls::CALL_TYPE;
-use phalanx_actors::format::erasure;
+use phalanx_actors::format::codec::{self, CodecError, ValueType};
+use phalanx_actors::format::erasure::{self, Purge};
 use phalanx_actors::format::record::{FLAG_EFFECTS, Record};
 use phalanx_actors::names::{ShardId, StreamName};
 use serde::{Deserialize, Serialize};
 
+use super::effect_rows;
 use super::rows::{self, index_prefix};
 
 const KIND_ERASURE: u8 = 5;
@@ -31,7 +33,7 @@ pub(crate) enum Marker {
     /// A record whose content was removed. Like a tombstone, it shows that its stream is erased: a lagging
     /// replica sees stubs before the tombstone, and a restored log may lack the tombstone.
     Stub,
-    Purge(Vec<StreamName>),
+    Purge(Purge),
 }
 
 impl Marker {
@@ -47,7 +49,7 @@ impl Marker {
         if record.flags & FLAG_EFFECTS == 0 {
             return None;
         }
-        erasure::purge(record).map(|purge| Self::Purge(purge.streams))
+        erasure::purge(record).map(Self::Purge)
     }
 }
 
@@ -59,7 +61,7 @@ pub struct Erasure {
     /// The tombstone's time. Without a tombstone, this is the time of the purge record or, failing that, of the first
     /// redacted record.
     pub time_us: i64,
-    /// Position number of the newest purge record that lists the stream.
+    /// Position number of the newest purge record that lists the stream. Those of releases up to 0.6.0 do not count.
     pub purge: Option<u64>,
 }
 
@@ -82,10 +84,30 @@ pub struct LastPurge {
 }
 
 /// A purge record, as the index holds it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PurgeRow {
     pub(crate) record: LastPurge,
-    pub(crate) streams: Vec<StreamName>,
+    pub(crate) purge: Purge,
+}
+
+impl PurgeRow {
+    /// The part for the claims, if there is one, follows the other fields (format 7).
+    pub(crate) fn seal(&self) -> Result<Vec<u8>, CodecError> {
+        let front = (self.record, &self.purge.streams);
+        match &self.purge.claims {
+            Some(claims) => effect_rows::seal(&(front, claims)),
+            None => effect_rows::seal(&front),
+        }
+    }
+
+    pub(crate) fn open(bytes: &[u8]) -> Result<Self, CodecError> {
+        let payload = codec::open(ValueType::Entry, bytes)?.1;
+        let ((record, streams), rest) = codec::take_borrowed(payload)?;
+        let claims = (!rest.is_empty()).then(|| codec::from_bytes(rest));
+        let claims = claims.transpose()?;
+        let purge = Purge { streams, claims };
+        Ok(Self { record, purge })
+    }
 }
 
 /// A replica's progress in purging erased data. `purged` and `redacted` are positions of purge records.

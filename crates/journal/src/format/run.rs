@@ -4,11 +4,12 @@
 //! many, and replay reads many events at once. A run never holds another stream's events.
 //!
 //! Invariant: the run limits are part of the stored format, because index rows are rebuilt from the
-//! log after a crash and must come out the same.
+//! log after a crash and must come out the same. So a record counts with the length that it had before a purge.
 
+use phalanx_actors::format::erasure::original_length;
 use phalanx_actors::format::record::Record;
 
-const MAX_RECORDS: usize = 64;
+pub(crate) const MAX_RECORDS: usize = 64;
 /// The size limit of a multi-record run. It is small because an idempotency key lookup reads the whole run.
 const MAX_BYTES: usize = 16 << 10;
 
@@ -19,10 +20,10 @@ pub(crate) fn leading_run<'a>(records: impl IntoIterator<Item = &'a Record>) -> 
     let Some(mut last) = records.next() else {
         return 0;
     };
-    let mut bytes = last.bytes.len();
+    let mut bytes = original_length(last);
     let mut count = 1;
     for record in records.take(MAX_RECORDS - 1) {
-        bytes += record.bytes.len();
+        bytes += original_length(record);
         let follows = record.stream == last.stream
             && record.first_sequence == last.first_sequence + u64::from(last.event_count);
         if !follows || bytes > MAX_BYTES {

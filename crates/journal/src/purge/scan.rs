@@ -1,22 +1,24 @@
 //! Redacts one chunk of a shard's log.
 //!
-//! Invariant: a redacted row has the same length as the original, and its records represent the same events. The
-//! index therefore stays correct, and a partly redacted log is still valid.
+//! Invariant: a redacted row holds records at the same positions as the original. The index rows of the keys and names
+//! that they lose are deleted in the same batch, which passes the write-ahead log. So a partly redacted log is valid.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::erasure;
-use phalanx_actors::format::record::Record;
+use phalanx_actors::format::erasure::claims::{self, ClaimFilter};
+use phalanx_actors::format::record::{FLAG_GENERATED_KEY, Record};
+use phalanx_actors::format::{effects, erasure};
 use phalanx_actors::names::{ShardId, StreamName};
 
 use crate::format::disk::{Batch, Disk, DiskError, Scan, Table};
-use crate::format::entries::Damage;
+use crate::format::entries::{Damage, open_run};
 use crate::format::erasure_rows::{Marker, ScanCursor};
-use crate::format::rows;
+use crate::format::rows::{self, DedupRow};
 use crate::read::erasures::visit_purges;
 use crate::read::log::ReadError;
+use crate::read::stream::{Located, stream_scan};
 use crate::write::erasure_index::delete_snapshots;
 use crate::write::erasures::StreamSet;
 
@@ -32,10 +34,10 @@ pub(super) enum ScanError {
 pub(super) enum RedactError {
     #[error("failed to redact the record at position {position}: {source}")]
     Codec { position: u64, source: CodecError },
-    #[error("the redacted record at position {position} differs in size or identity")]
+    #[error("the redacted record at position {position} differs in its place")]
     LayoutChanged { position: u64 },
-    #[error("failed to find the snapshots of {stream}: {source}")]
-    Snapshots {
+    #[error("failed to find the index rows or snapshots of {stream}: {source}")]
+    Derived {
         stream: StreamName,
         source: DiskError,
     },
@@ -43,11 +45,23 @@ pub(super) enum RedactError {
 
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
-    /// Redacted rows, and the deletion of snapshots.
+    /// Redacted rows, and the deletion of index rows and snapshots.
     pub(super) batch: Batch,
     /// Index of the entry after the chunk.
     pub(super) next: u64,
     pub(super) read_bytes: usize,
+}
+
+/// A record, and what redaction makes of it if it changes.
+struct Scanned {
+    before: Record,
+    after: Option<Record>,
+}
+
+impl Scanned {
+    fn left(&self) -> &Record {
+        self.after.as_ref().unwrap_or(&self.before)
+    }
 }
 
 /// Carries out a shard's purge records between two positions.
@@ -56,6 +70,7 @@ pub(super) struct Scanner {
     shard: ShardId,
     after: u64,
     listed: StreamSet,
+    claims: ClaimFilter,
 }
 
 impl Scanner {
@@ -67,10 +82,13 @@ impl Scanner {
         after: u64,
         through: u64,
     ) -> Result<Self, ScanError> {
-        let mut listed = StreamSet::default();
-        let visited = visit_purges(disk, shard, after, through, |purge| {
-            for stream in &purge.streams {
-                listed.insert(stream, purge.record.position);
+        let (mut listed, mut claims) = (StreamSet::default(), ClaimFilter::default());
+        let visited = visit_purges(disk, shard, after, through, |row| {
+            for stream in &row.purge.streams {
+                listed.insert(stream, row.record.position);
+            }
+            if let Some(purge) = &row.purge.claims {
+                claims.add(purge, row.record.position);
             }
             true
         });
@@ -79,6 +97,7 @@ impl Scanner {
             shard,
             after,
             listed,
+            claims,
         })
     }
 
@@ -115,67 +134,148 @@ impl Scanner {
             ControlFlow::Continue(())
         });
         scanned.map_err(|error| ScanError::Read(ReadError::Disk(error)))?;
-        for (place, row) in read {
+        let (mut entry, mut read) = (Vec::new(), read.into_iter().peekable());
+        while let Some((place, row)) = read.next() {
             let malformed = || damaged(Damage::new("a log key", "wrong length"));
             let (_, index, slot) = place.ok_or_else(malformed)?;
-            self.redact_row(disk, &mut chunk.batch, index, slot, &row)?;
+            self.redact_row(&mut chunk.batch, index, slot, &row, &mut entry)?;
+            if !matches!(read.peek(), Some((Some((_, _, 1..)), _))) {
+                let deleted = self.delete_derived(disk, &mut chunk.batch, index, &entry);
+                deleted.map_err(ScanError::Redact)?;
+                entry.clear();
+            }
         }
         Ok(chunk)
     }
 
+    /// Overwrites the row if it changes, and adds its records to `entry`.
     fn redact_row(
         &self,
-        disk: &dyn Disk,
         batch: &mut Batch,
         index: u64,
         slot: u32,
         row: &Bytes,
+        entry: &mut Vec<Scanned>,
     ) -> Result<(), ScanError> {
         let damage = |error: CodecError| damaged(Damage::at(index, slot, error));
-        let mut rest = match slot {
+        let run = match slot {
             0 => rows::open_header(row).map_err(damage)?.1,
             _ => row.clone(),
         };
-        let mut parts = vec![row.slice(..row.len() - rest.len())];
-        let mut is_changed = false;
-        while !rest.is_empty() {
-            let (sealed, tail) = rows::split_sealed(&rest).map_err(damage)?;
-            let record = Record::from_stored(sealed).map_err(damage)?;
-            self.delete_listed_snapshots(disk, batch, &record)
-                .map_err(ScanError::Redact)?;
-            let redacted = self.redact(&record).map_err(ScanError::Redact)?;
-            is_changed |= redacted.is_some();
-            parts.push(redacted.unwrap_or(record.bytes));
-            rest = tail;
+        let header = &row[..row.len() - run.len()];
+        let (mut records, first) = (Vec::new(), entry.len());
+        open_run(index, slot, run, &mut records).map_err(damaged)?;
+        for before in records {
+            let after = self.redact(&before).map_err(ScanError::Redact)?;
+            entry.push(Scanned { before, after });
         }
-        if is_changed {
+        let run = &entry[first..];
+        if run.iter().any(|it| it.after.is_some()) {
+            let records = run.iter().map(|it| &it.left().bytes[..]);
             let key = rows::log_key(self.shard, index, slot);
-            batch.put(Table::Log, &key, parts.iter().map(|part| &part[..]));
+            batch.put(Table::Log, &key, std::iter::once(header).chain(records));
         }
         Ok(())
     }
 
-    /// The record's redacted bytes, or `None` if it has nothing to redact. The result is decoded and compared with
-    /// the record's size and identity first, because it will overwrite the original.
-    fn redact(&self, record: &Record) -> Result<Option<Bytes>, RedactError> {
+    /// What is left of the record, or `None` if it has nothing to redact. The result is compared with the record's
+    /// place first, because it will overwrite the original.
+    fn redact(&self, record: &Record) -> Result<Option<Record>, RedactError> {
         let position = record.first_position;
         let failed = |source: CodecError| RedactError::Codec { position, source };
         // Count a stream as erased only for records before the purge record that lists it. Replicas then get the
         // same bytes, no matter how many purge records each handles in one scan.
         let is_erased = |stream: &StreamName| self.listed.get(stream) > Some(position);
-        let Some(redacted) = erasure::redact(record, &is_erased).map_err(failed)? else {
+        let Some(redacted) = erasure::purged(record, &is_erased, &self.claims).map_err(failed)?
+        else {
             return Ok(None);
         };
-        let redacted = Record::from_stored(redacted.bytes).map_err(failed)?;
-        let place = |record: &Record| {
-            let events = (record.first_sequence, record.event_count);
-            let key = (record.key_hash, record.time_us);
-            (events, record.first_position, key, record.bytes.len())
+        let place = |it: &Record| (it.first_position, it.event_count, it.time_us);
+        let run = |it: &Record| {
+            (
+                it.stream.clone(),
+                it.first_sequence,
+                erasure::original_length(it),
+            )
         };
-        if redacted.stream != record.stream || place(&redacted) != place(record) {
+        let may_leave_run = claims::is_sparse(&record.stream) || claims::is_void(&redacted);
+        if place(&redacted) != place(record) || (!may_leave_run && run(&redacted) != run(record)) {
             return Err(RedactError::LayoutChanged { position });
         }
-        Ok(Some(redacted.bytes))
+        Ok(Some(redacted))
+    }
+
+    /// Deletes the index rows and snapshots that hold what the records of the entry `index` have lost.
+    fn delete_derived(
+        &self,
+        disk: &dyn Disk,
+        batch: &mut Batch,
+        index: u64,
+        entry: &[Scanned],
+    ) -> Result<(), RedactError> {
+        for Scanned { before, after } in entry {
+            self.delete_listed_snapshots(disk, batch, before)?;
+            let Some(after) = after else {
+                continue;
+            };
+            let failed = |source| RedactError::Derived {
+                stream: before.stream.clone(),
+                source,
+            };
+            if before.flags & FLAG_GENERATED_KEY == 0 && after.flags & FLAG_GENERATED_KEY != 0 {
+                self.delete_key(disk, batch, index, before)
+                    .map_err(failed)?;
+            }
+            if claims::is_void(after) {
+                self.delete_name(disk, batch, before, entry)
+                    .map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the row of the record's idempotency key, unless a later entry has used the key again.
+    fn delete_key(
+        &self,
+        disk: &dyn Disk,
+        batch: &mut Batch,
+        index: u64,
+        record: &Record,
+    ) -> Result<(), DiskError> {
+        let (mut key, home) = (Vec::new(), effects::home_stream(record)?);
+        rows::dedup_key(&mut key, self.shard, &home, record.key_hash);
+        if let Some(row) = disk.get(Table::Index, &key)?
+            && DedupRow::open(&row)?.index == index
+        {
+            batch.delete(Table::Index, &key);
+        }
+        Ok(())
+    }
+
+    /// Deletes the snapshots of a record that becomes a void, and the row of its run unless the run has a survivor.
+    fn delete_name(
+        &self,
+        disk: &dyn Disk,
+        batch: &mut Batch,
+        record: &Record,
+        entry: &[Scanned],
+    ) -> Result<(), DiskError> {
+        let stream = &record.stream;
+        delete_snapshots(batch, disk, self.shard, stream)?;
+        let (mut low, mut high) = (Vec::new(), Vec::new());
+        rows::stream_key(&mut low, self.shard, stream, 1);
+        rows::stream_key(&mut high, self.shard, stream, record.first_sequence + 1);
+        let Some((key, value)) = disk.last(stream_scan(&low, &high))? else {
+            return Ok(());
+        };
+        let run = Located::parse(&key, &value).map_err(DiskError::Corrupt)?;
+        let sequences = run.sequence..run.next_sequence();
+        let is_in_run =
+            |it: &Record| it.stream == *stream && sequences.contains(&it.first_sequence);
+        if is_in_run(record) && !entry.iter().map(Scanned::left).any(is_in_run) {
+            batch.delete(Table::Index, &key);
+        }
+        Ok(())
     }
 
     /// Deletes the snapshots of the streams that a purge record lists. They were already deleted when the
@@ -187,11 +287,11 @@ impl Scanner {
         record: &Record,
     ) -> Result<(), RedactError> {
         if record.first_position > self.after
-            && let Some(Marker::Purge(streams)) = Marker::of(record)
+            && let Some(Marker::Purge(purge)) = Marker::of(record)
         {
-            for stream in streams {
+            for stream in purge.streams {
                 if let Err(source) = delete_snapshots(batch, disk, self.shard, &stream) {
-                    return Err(RedactError::Snapshots { stream, source });
+                    return Err(RedactError::Derived { stream, source });
                 }
             }
         }

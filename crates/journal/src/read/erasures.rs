@@ -7,12 +7,11 @@ use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use super::log::ReadError;
 use crate::Journal;
-use crate::format::disk::{Disk, Scan, Table};
+use crate::format::disk::{Batch, Disk, Durability, Scan, Table};
 use crate::format::entries::Damage;
 use crate::format::erasure_rows::{self, ErasedStream, Erasure, LastPurge, ProgressRow, PurgeRow};
 use crate::format::{effect_rows, rows};
@@ -108,8 +107,8 @@ impl Journal {
         let state = shared.readable(shard)?;
         let awaiting = self.awaiting_purge(shard, None, usize::MAX)?;
         let mut streams: Vec<StreamName> = awaiting.into_iter().map(|it| it.stream).collect();
-        let visited = visit_purges(&*shared.disk, shard, 0, u64::MAX, |purge| {
-            streams.extend(purge.streams);
+        let visited = visit_purges(&*shared.disk, shard, 0, u64::MAX, |row| {
+            streams.extend(row.purge.streams);
             true
         });
         visited.map_err(|error| error.report(state))?;
@@ -141,13 +140,17 @@ pub(crate) fn load(disk: &dyn Disk, shard: ShardId) -> Result<ErasureState, Read
     let progress = read_progress(disk, shard)?;
     let (from, to) = erasure_rows::purge_range(shard, 0, u64::MAX);
     let last = disk.last(index_scan(&from, &to)).map_err(ReadError::Disk)?;
-    let last = last.map(|(_, value)| effect_rows::open::<PurgeRow>(&value));
+    let last = last.map(|(_, value)| PurgeRow::open(&value));
     let last = last.transpose().map_err(damaged)?;
-    let mut state = ErasureState::new(progress, last.map(|purge| purge.record));
-    visit_purges(disk, shard, progress.purged, u64::MAX, |purge| {
-        for stream in &purge.streams {
-            state.list(stream, purge.record.position);
-        }
+    if last.as_ref().is_some_and(|it| it.purge.claims.is_none()) {
+        unlist_old_purges(disk, shard)?;
+    }
+    let mut state = ErasureState::new(progress, last.as_ref().map(|row| row.record));
+    if let Some(row) = last {
+        state.add_purge(&row.purge, row.record.position);
+    }
+    visit_purges(disk, shard, progress.purged, u64::MAX, |row| {
+        state.add_purge(&row.purge, row.record.position);
         true
     })?;
     visit_awaiting(disk, shard, None, |erased| {
@@ -155,6 +158,46 @@ pub(crate) fn load(disk: &dyn Disk, shard: ShardId) -> Result<ErasureState, Read
         true
     })?;
     Ok(state)
+}
+
+/// Migrates an index of a release up to 0.6.0: the streams that it purged await another purge, because their claims
+/// still name them. This release derives the same rows from those purge records. Safe to repeat.
+fn unlist_old_purges(disk: &dyn Disk, shard: ShardId) -> Result<(), ReadError> {
+    let mut after = 0;
+    loop {
+        let mut next = None;
+        visit_purges(disk, shard, after, u64::MAX, |row| {
+            next = Some(row);
+            false
+        })?;
+        let Some(row) = next else {
+            return Ok(());
+        };
+        after = row.record.position;
+        let mut batch = Batch::default();
+        for stream in row
+            .purge
+            .streams
+            .iter()
+            .filter(|_| row.purge.claims.is_none())
+        {
+            let key = erasure_rows::erasure_key(shard, stream);
+            let value = disk.get(Table::Index, &key).map_err(ReadError::Disk)?;
+            let erasure = value.as_deref().map(effect_rows::open::<Erasure>);
+            let erasure = erasure.transpose().map_err(damaged)?;
+            let Some(mut erasure) = erasure.filter(|it| it.purge == Some(after)) else {
+                continue;
+            };
+            erasure.purge = None;
+            let awaiting = (erasure.tombstone.unwrap_or(after), erasure.time_us);
+            let awaiting = effect_rows::seal(&awaiting).map_err(damaged)?;
+            let erasure = effect_rows::seal(&erasure).map_err(damaged)?;
+            batch.put(Table::Index, &key, [&erasure[..]]);
+            let key = erasure_rows::awaiting_key(shard, stream);
+            batch.put(Table::Index, &key, [&awaiting[..]]);
+        }
+        (disk.write(&batch, Durability::Lazy)).map_err(ReadError::Disk)?;
+    }
 }
 
 /// Reads the purge progress. A corrupt row is treated as no progress, which is safe because every purge step
@@ -180,7 +223,9 @@ pub(crate) fn visit_purges(
     mut visit: impl FnMut(PurgeRow) -> bool,
 ) -> Result<(), ReadError> {
     let (from, to) = erasure_rows::purge_range(shard, after, through);
-    visit_rows(disk, &from, &to, |_, purge: PurgeRow| Ok(visit(purge)))
+    visit_rows(disk, &from, &to, |_, value| {
+        Ok(visit(PurgeRow::open(value).map_err(damaged)?))
+    })
 }
 
 fn visit_awaiting(
@@ -190,7 +235,8 @@ fn visit_awaiting(
     mut visit: impl FnMut(ErasedStream) -> bool,
 ) -> Result<(), ReadError> {
     let (from, to) = erasure_rows::awaiting_range(shard, after);
-    visit_rows(disk, &from, &to, |key, (position, time_us): (u64, i64)| {
+    visit_rows(disk, &from, &to, |key, value| {
+        let (position, time_us) = effect_rows::open(value).map_err(damaged)?;
         let stream = erasure_rows::parse_awaiting_key(key);
         let unnamed = || ReadError::Damage(Damage::new(WHAT, "a key has no valid stream name"));
         Ok(visit(ErasedStream {
@@ -201,19 +247,18 @@ fn visit_awaiting(
     })
 }
 
-fn visit_rows<T: DeserializeOwned>(
+fn visit_rows(
     disk: &dyn Disk,
     from: &[u8],
     to: &[u8],
-    mut visit: impl FnMut(&[u8], T) -> Result<bool, ReadError>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, ReadError>,
 ) -> Result<(), ReadError> {
     if from >= to {
         return Ok(());
     }
     let mut outcome = Ok(true);
     let scanned = disk.scan(index_scan(from, to), &mut |key, value| {
-        let row = effect_rows::open(value).map_err(damaged);
-        outcome = row.and_then(|row| visit(key, row));
+        outcome = visit(key, value);
         match outcome {
             Ok(true) => ControlFlow::Continue(()),
             Ok(false) | Err(_) => ControlFlow::Break(()),

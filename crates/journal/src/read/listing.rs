@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
 
+use super::stream::Located;
 use crate::Journal;
 use crate::format::disk::{Scan, Table};
-use crate::format::rows::{self, StreamRow};
+use crate::format::rows;
 use crate::write::shard::Shard;
 
 const WHAT: &str = "the index";
@@ -55,16 +56,17 @@ impl Journal {
                 continue;
             }
             let last = self.last_indexed_sequence(shard, &stream)?;
-            found.push((stream, last));
+            found.extend(last.map(|last| (stream, last)));
         }
         Ok(found)
     }
 
+    /// `None` if the stream has no row, as when a purge has just removed a claim's last record.
     pub(super) fn last_indexed_sequence(
         &self,
         shard: &Shard,
         stream: &StreamName,
-    ) -> Result<u64, JournalError> {
+    ) -> Result<Option<u64>, JournalError> {
         let (mut from, mut to) = (Vec::new(), Vec::new());
         rows::stream_key(&mut from, shard.id, stream, 1);
         rows::stream_key(&mut to, shard.id, stream, u64::MAX);
@@ -75,11 +77,10 @@ impl Journal {
             within_stream: true,
         });
         let last = last.map_err(|error| shard.read_failed(WHAT, error))?;
-        let missing = || shard.corrupt(WHAT, format!("{stream} has no row"));
-        let (key, value) = last.ok_or_else(missing)?;
-        let row = StreamRow::open(&value).map_err(|error| shard.corrupt(WHAT, error))?;
-        let first = rows::parse_stream_sequence(&key).ok_or_else(missing)?;
-        let next_sequence = first.saturating_add(u64::from(row.event_count));
-        Ok(next_sequence.saturating_sub(1))
+        let run = last.map(|(key, value)| Located::parse(&key, &value));
+        let run = run
+            .transpose()
+            .map_err(|error| shard.corrupt(WHAT, error))?;
+        Ok(run.map(|run| run.next_sequence().saturating_sub(1)))
     }
 }

@@ -147,6 +147,16 @@ impl ports::Journal for Journal {
         self.0.format.accepted()
     }
 
+    fn is_listed_for_purge(&self, shard: ShardId, stream: &StreamName, tombstone: u64) -> bool {
+        let shard = self.0.shared.shard(shard);
+        shard.is_some_and(|shard| shard.erasures.is_listed(stream, tombstone))
+    }
+
+    fn claim_floor(&self, shard: ShardId) -> u64 {
+        let shard = self.0.shared.shard(shard);
+        shard.map_or(0, |shard| shard.erasures.claim_floor())
+    }
+
     fn folds(&self) -> &Arc<FoldCache> {
         &self.0.shared.folds
     }

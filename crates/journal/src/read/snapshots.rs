@@ -4,6 +4,7 @@
 
 use std::ops::ControlFlow;
 
+use phalanx_actors::format::erasure::claims::is_claim;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
@@ -58,7 +59,7 @@ impl Journal {
                 return ControlFlow::Break(());
             }
             if last_sequence(key, value).is_some_and(|last| last >= events) {
-                long = rows::parse_stream_name(key);
+                long = rows::parse_stream_name(key).filter(|it| !is_claim(it));
             }
             match long {
                 Some(_) => ControlFlow::Break(()),
@@ -71,7 +72,7 @@ impl Journal {
         };
         // Start the next step after this stream, skipping its remaining index rows.
         let next = Some(rows::after_stream(shard.id, &stream));
-        let last = self.last_indexed_sequence(&shard, &stream).ok();
+        let last = self.last_indexed_sequence(&shard, &stream).ok().flatten();
         let found = last.map(|last| (stream, last));
         Ok(LongStream { found, next })
     }

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::format::effects;
+use phalanx_actors::format::erasure::{self, claims};
 use phalanx_actors::format::record::{Record, RecordView, hash_key};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Clock as _, JournalError, STREAM_READ_BYTES};
@@ -26,19 +27,19 @@ const MIN_SCAN_ROWS: usize = 4;
 
 /// A row of the stream index, with the sequence number parsed from its key.
 #[derive(Debug, Clone, Copy)]
-struct Located {
-    sequence: u64,
-    row: StreamRow,
+pub(crate) struct Located {
+    pub(crate) sequence: u64,
+    pub(crate) row: StreamRow,
 }
 
 impl Located {
-    fn parse(key: &[u8], value: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(key: &[u8], value: &[u8]) -> Result<Self, String> {
         let sequence = rows::parse_stream_sequence(key).ok_or("the key is too short")?;
         let row = StreamRow::open(value).map_err(|error| error.to_string())?;
         Ok(Self { sequence, row })
     }
 
-    fn next_sequence(&self) -> u64 {
+    pub(crate) fn next_sequence(&self) -> u64 {
         self.sequence
             .saturating_add(u64::from(self.row.event_count))
     }
@@ -82,6 +83,15 @@ impl Shared {
         from_sequence: u64,
         limit: usize,
     ) -> Result<Vec<Record>, JournalError> {
+        if claims::is_claim(stream) {
+            let newest = self.newest_of_claim(shard, stream)?;
+            return Ok(Vec::from_iter(
+                newest.filter(|it| it.first_sequence >= from_sequence),
+            ));
+        }
+        if claims::is_sparse(stream) {
+            return self.read_sparse(shard, stream, from_sequence, limit);
+        }
         self.hiding(shard.id, || {
             self.read_stored(shard, stream, from_sequence, limit)
         })
@@ -296,11 +306,20 @@ impl Shared {
         if row.expires_us <= now.min(self.clock.now()).as_microsecond() {
             return Ok(None);
         }
-        let key = rows::log_key(shard.id, row.index, row.slot);
-        let value = self.disk.get(Table::Log, &key);
-        let value = value.map_err(|error| shard.read_failed("the log", error))?;
-        let record = nth_record(&row, value);
-        let record = record.map_err(|damage| shard.damaged(damage))?;
+        let record = if claims::is_sparse(stream) {
+            let mut entry = self.entry_records(shard, row.index)?.into_iter();
+            let record = entry.nth(row.slot.saturating_add(row.nth) as usize);
+            record.ok_or_else(|| shard.corrupt(what(), "its record is missing"))?
+        } else {
+            let key = rows::log_key(shard.id, row.index, row.slot);
+            let value = self.disk.get(Table::Log, &key);
+            let value = value.map_err(|error| shard.read_failed("the log", error))?;
+            nth_record(&row, value).map_err(|damage| shard.damaged(damage))?
+        };
+        // A purge has removed the key since its row was read.
+        if record.key_hash != key_hash && erasure::is_shortened(&record) {
+            return Ok(None);
+        }
         let is_receipt = || effects::home_stream(&record).is_ok_and(|home| home == *stream);
         if record.key_hash != key_hash || !(record.stream == *stream || is_receipt()) {
             return Err(shard.corrupt(what(), "it points to another command"));
@@ -315,7 +334,7 @@ impl Shared {
         stream: &StreamName,
     ) -> Result<Option<Vec<u8>>, JournalError> {
         let shard = self.readable(shard)?;
-        if shard.erasures.is_hidden(stream) {
+        if shard.erasures.is_hidden(stream) || claims::is_claim(stream) {
             return Ok(None);
         }
         let mut key = Vec::new();
@@ -337,7 +356,7 @@ impl Shared {
     }
 }
 
-fn stream_scan<'a>(from: &'a [u8], to: &'a [u8]) -> Scan<'a> {
+pub(crate) fn stream_scan<'a>(from: &'a [u8], to: &'a [u8]) -> Scan<'a> {
     Scan {
         table: Table::Index,
         from,

@@ -77,7 +77,8 @@ impl Log {
         let bookkeeping = StreamName::new(BOOKKEEPING_TYPE, "0.0").unwrap();
         let (sequence, position) = self.next(&bookkeeping);
         let streams: Vec<_> = ids.iter().map(|id| stream(id)).collect();
-        let draft = erasure::purge_record(&bookkeeping, sequence, TIME_US, &streams, Vec::new());
+        let draft =
+            erasure::purge_record(&bookkeeping, sequence, TIME_US, &streams.into(), Vec::new());
         Record::from_stored(draft.unwrap().finish(position)).unwrap()
     }
 

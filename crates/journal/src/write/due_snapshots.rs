@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use phalanx_actors::format::erasure::claims::is_claim;
 use phalanx_actors::names::{ShardId, StreamName};
 use tokio::sync::Notify;
 
@@ -52,7 +53,10 @@ impl DueSnapshots {
             for AppliedRecord { record, .. } in records {
                 let before = record.first_sequence.saturating_sub(1);
                 let last = before.saturating_add(u64::from(record.event_count));
-                if last >= interval && last / interval > before / interval {
+                if last >= interval
+                    && last / interval > before / interval
+                    && !is_claim(&record.stream)
+                {
                     self.add((epoch.shard, record.stream.clone()), last);
                 }
             }

@@ -213,8 +213,12 @@ impl<'a> EffectIndex<'a> {
     }
 
     pub(super) fn put<T: Serialize>(&mut self, key: Vec<u8>, value: &T) -> Result<()> {
-        self.changed.insert(key, Some(effect_rows::seal(value)?));
+        self.put_sealed(key, effect_rows::seal(value)?);
         Ok(())
+    }
+
+    pub(super) fn put_sealed(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.changed.insert(key, Some(value));
     }
 
     pub(super) fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {

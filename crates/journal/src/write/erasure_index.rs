@@ -25,13 +25,13 @@ pub(super) fn apply(
     let (position, time_us) = (record.first_position, record.time_us);
     let key = || erasure_rows::erasure_key(shard, &record.stream);
     let tombstone = match marker {
-        Marker::Purge(streams) => {
+        Marker::Purge(purge) => {
             let record = LastPurge {
                 position,
                 index: applied.index,
                 time_us,
             };
-            return list(index, shard, &PurgeRow { record, streams });
+            return list(index, shard, &PurgeRow { record, purge });
         }
         Marker::Stub if index.get::<Erasure>(&key())?.is_some() => return Ok(()),
         Marker::Stub => None,
@@ -53,10 +53,16 @@ pub(super) fn apply(
 fn list(
     index: &mut EffectIndex<'_>,
     shard: ShardId,
-    purge: &PurgeRow,
+    row: &PurgeRow,
 ) -> Result<(), EffectIndexError> {
-    let record = purge.record;
-    for stream in &purge.streams {
+    let record = row.record;
+    for stream in &row.purge.streams {
+        // Remove the stream's effects, because they contain command data. This also keeps replicas equal: one that
+        // builds its index after the purge never sees these effects.
+        index.remove_all(stream, |_| true)?;
+        if row.purge.claims.is_none() {
+            continue;
+        }
         let key = erasure_rows::erasure_key(shard, stream);
         let known = index.get::<Erasure>(&key)?;
         let known = known.filter(|known| known.tombstone.is_some());
@@ -67,11 +73,9 @@ fn list(
         };
         index.put(key, &erasure)?;
         index.delete(erasure_rows::awaiting_key(shard, stream));
-        // Remove the stream's effects, because they contain command data. This also keeps replicas equal: one that
-        // builds its index after the purge never sees these effects.
-        index.remove_all(stream, |_| true)?;
     }
-    index.put(erasure_rows::purge_key(shard, record.position), purge)
+    index.put_sealed(erasure_rows::purge_key(shard, record.position), row.seal()?);
+    Ok(())
 }
 
 /// Whether a stream is erased, as of the applied records. Skips the disk for shards without erasures.

@@ -1,5 +1,5 @@
 //! A shard's erasures in memory: how far this replica has purged, and which streams are hidden. Reads of a hidden
-//! stream return stubs, although the disk may still hold its records.
+//! stream return stubs, although the disk may still hold its records. Claims are likewise read as a purge will leave them.
 //!
 //! Invariant: an erased stream is hidden before the committed position reaches its tombstone. It stays hidden until a
 //! purge has replaced its rows with stubs. If no stream is hidden, the cost to a read is three atomic loads.
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use phalanx_actors::format::erasure;
+use phalanx_actors::format::erasure::claims::ClaimFilter;
+use phalanx_actors::format::erasure::{self, Purge};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::JournalError;
@@ -73,6 +74,10 @@ pub struct PurgeProgress {
 #[derive(Debug, Default)]
 pub(crate) struct ErasureState {
     hidden: StreamSet,
+    claims: ClaimFilter,
+    /// The position of the newest purge record with a part for the claims. No sequence number exceeds its record's
+    /// position, so this is above those that purges have removed.
+    claim_floor: u64,
     /// How many hidden streams are [`UNLISTED`].
     awaiting: u64,
     last_purge: Option<LastPurge>,
@@ -95,8 +100,21 @@ impl ErasureState {
         }
     }
 
-    /// Hides a stream until the purge record at `position` is carried out.
-    pub(crate) fn list(&mut self, stream: &StreamName, position: u64) {
+    /// Hides what the purge record at `position` removes, until it is carried out.
+    pub(crate) fn add_purge(&mut self, purge: &Purge, position: u64) {
+        let Some(claims) = &purge.claims else {
+            return;
+        };
+        self.claim_floor = self.claim_floor.max(position);
+        if position > self.progress.purged {
+            self.claims.add(claims, position);
+        }
+        for stream in &purge.streams {
+            self.list(stream, position);
+        }
+    }
+
+    fn list(&mut self, stream: &StreamName, position: u64) {
         // An index rebuild reapplies purge records that were already carried out. Do not hide their streams.
         let before = match position > self.progress.purged {
             true => self.hidden.insert(stream, position),
@@ -135,7 +153,7 @@ impl Erasures {
     fn change(&self, change: impl FnOnce(&mut ErasureState)) {
         let mut state = self.state.write();
         change(&mut state);
-        let is_hiding = !state.hidden.positions.is_empty();
+        let is_hiding = !state.hidden.positions.is_empty() || !state.claims.is_empty();
         let has_any = is_hiding || state.last_purge.is_some();
         self.has_any.store(has_any, Ordering::SeqCst);
         self.is_hiding.store(is_hiding, Ordering::SeqCst);
@@ -152,10 +170,8 @@ impl Erasures {
             self.change(|state| match marker {
                 Marker::Stub if state.hidden.get(&record.stream).is_some() => {}
                 Marker::Stub | Marker::Tombstone => state.erase(&record.stream),
-                Marker::Purge(streams) => {
-                    for stream in &streams {
-                        state.list(stream, position);
-                    }
+                Marker::Purge(purge) => {
+                    state.add_purge(&purge, position);
                     state.last_purge = Some(LastPurge {
                         position,
                         index: *index,
@@ -175,6 +191,13 @@ impl Erasures {
 
     pub(crate) fn is_hidden(&self, stream: &StreamName) -> bool {
         self.is_hiding.load(Ordering::SeqCst) && self.state.read().hidden.get(stream).is_some()
+    }
+
+    /// Whether a purge record lists the stream, whose tombstone is at this position.
+    pub(crate) fn is_listed(&self, stream: &StreamName, tombstone: u64) -> bool {
+        let state = self.state.read();
+        state.last_purge.is_some_and(|it| it.position > tombstone)
+            && state.hidden.get(stream) != Some(UNLISTED)
     }
 
     /// Runs `read`, and replaces the records of hidden streams with stubs. Retries if a purge completed meanwhile,
@@ -197,6 +220,12 @@ impl Erasures {
 
     fn hide(&self, records: &mut [Record]) -> Result<(), JournalError> {
         let state = self.state.read();
+        let failed = |error| JournalError::Io(Arc::new(error));
+        for record in &mut *records {
+            if let Some(redacted) = state.claims.redact(record).map_err(failed)? {
+                *record = redacted;
+            }
+        }
         // Look up once per stream, not per record. This path is hot, because in a shard with regular erasures
         // some stream is nearly always hidden.
         for run in records.chunk_by_mut(|a, b| a.stream == b.stream) {
@@ -204,11 +233,14 @@ impl Erasures {
                 continue;
             }
             for record in run {
-                let stub = erasure::stub(record);
-                *record = stub.map_err(|error| JournalError::Io(Arc::new(error)))?;
+                *record = erasure::stub(record).map_err(failed)?;
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn claim_floor(&self) -> u64 {
+        self.state.read().claim_floor
     }
 
     pub(crate) fn last_purge(&self) -> Option<LastPurge> {
@@ -227,6 +259,7 @@ impl Erasures {
                 self.releases.fetch_add(1, Ordering::SeqCst);
                 let positions = &mut state.hidden.positions;
                 positions.retain(|_, listed_at| *listed_at > progress.purged);
+                state.claims.release(progress.purged);
             }
             state.progress = progress;
         });

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::erasure::claims;
 use phalanx_actors::format::record::{FLAG_EFFECTS, FLAG_GENERATED_KEY, FLAG_LASTING_KEY};
 use phalanx_actors::format::{effects, erasure};
 use phalanx_actors::names::{ShardId, StreamName};
@@ -76,7 +77,8 @@ pub(crate) fn fill(
                 applied.insert(*shard, row);
             }
             IndexWork::Snapshot(_, stream, _) | IndexWork::PastSnapshot(_, stream, _, Some(_))
-                if may_be_erased(shared, *shard, stream) => {}
+                // A claim loads from its newest record, and a snapshot could bring its name back after a purge.
+                if claims::is_claim(stream) || may_be_erased(shared, *shard, stream) => {}
             IndexWork::Snapshot(_, stream, snapshot) => {
                 rows::snapshot_key(&mut key, *shard, stream);
                 batch.put(Table::Snapshot, &key, [&rows::seal_snapshot(snapshot)?[..]]);
@@ -229,6 +231,9 @@ fn put_runs(
 ) -> Result<(), CodecError> {
     for (first, run, row) in runs(records) {
         let record = &first.record;
+        if claims::is_void(record) {
+            continue;
+        }
         rows::stream_key(key, shard, &record.stream, record.first_sequence);
         row.seal_into(value)?;
         batch.put(Table::Index, key, [value.as_slice()]);

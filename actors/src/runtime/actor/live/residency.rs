@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Live;
 use crate::api::names::StreamName;
 use crate::api::request::Failure;
+use crate::format::erasure::claims::is_claim;
 use crate::format::modules::is_text;
 use crate::format::state_hash::{Hasher, StateHash};
 use crate::replay::builds::SnapshotOrigin;
@@ -55,7 +56,7 @@ impl Live {
             .await
             .map_err(|error| LoadError::from(error).into_failure(stream))?;
         let _slot = services.activations.slot().await;
-        let (folded, snapshot_sequence) = fold::replay(
+        let (mut folded, mut snapshot_sequence) = fold::replay(
             &*rules,
             &*services.journal,
             term.shard(),
@@ -64,6 +65,13 @@ impl Live {
         )
         .await
         .map_err(|error| error.into_failure(stream))?;
+        if is_claim(stream) {
+            // A purge may have removed the claim's newest records. Their sequence numbers must not recur, or a
+            // compare-and-set would miss a change, and a replica that has yet to purge would mix up the records.
+            let floor = services.journal.claim_floor(term.shard());
+            folded.sequence = folded.sequence.max(floor);
+            snapshot_sequence = folded.sequence;
+        }
         let waited_ns = services.clock.monotonic_ns().saturating_sub(started_ns);
         services.activations.loaded(waited_ns as f64 / 1e9);
         if folded.is_unverified {
@@ -165,7 +173,7 @@ impl Live {
         // source text, because they would evict more useful states from the cache.
         if self.is_stale
             || self.folded.is_unverified
-            || self.folded.sequence == 0
+            || self.folded.position == 0
             || is_text(stream)
         {
             return None;

@@ -178,7 +178,13 @@ impl Action {
         if status.is_some_and(|status| status.is_client_error()) {
             entry.body = None;
         } else if let Some(query) = &self.query {
-            entry.path = format!("{}?{query}", entry.path);
+            // A cursor may hold the hash of a value that a purge must remove.
+            let kept = query.split('&').filter(|it| !it.starts_with("cursor="));
+            for (index, parameter) in kept.enumerate() {
+                entry
+                    .path
+                    .extend([if index == 0 { "?" } else { "&" }, parameter]);
+            }
         }
         let runtime = tokio::runtime::Handle::try_current().ok()?;
         Some(runtime.spawn(store(Arc::clone(&self.app), entry)))

@@ -55,16 +55,13 @@ impl Omitted {
     /// Updates `inbox_keys` and `claims` from a record.
     pub(super) fn count(&mut self, record: &Record) {
         self.inbox_keys += i64::from(has_inbox_key(record));
-        // A claim's events alternate between taking and releasing it, so odd sequence numbers take it. Only a
-        // record with an odd number of events changes whether it is held.
-        if record.stream.aggregate_type() == Claim::TYPE
-            && record.event_count % 2 == 1
-            && !is_signature(record)
-        {
-            self.claims += if record.first_sequence % 2 == 1 {
-                1
-            } else {
-                -1
+        if record.stream.aggregate_type() == Claim::TYPE {
+            self.claims += match fold::last_event::<Claim>(record) {
+                // An inbox records a used webhook signature, or which aggregate stores a transaction's idempotency
+                // key. Such claims are never released.
+                Ok(ClaimEvent::Claimed { owner }) => i64::from(!owner.starts_with("_inbox/")),
+                Ok(ClaimEvent::Released {}) => -1,
+                Err(_) => 0,
             };
         }
     }
@@ -73,16 +70,6 @@ impl Omitted {
 fn has_inbox_key(record: &Record) -> bool {
     record.flags & FLAG_LASTING_KEY != 0
         && RecordView::open(&record.bytes).is_ok_and(|it| it.head.key.starts_with("inbox "))
-}
-
-/// Whether an inbox created this claim, either to record a used webhook signature or to record which aggregate
-/// stores a transaction's idempotency key. Such claims are never released.
-fn is_signature(claim: &Record) -> bool {
-    let events = RecordView::open(&claim.bytes).and_then(|it| fold::decode_events::<Claim>(&it));
-    events.is_ok_and(|events| {
-        let last = events.last().and_then(|it| it.events().last());
-        matches!(last, Some(ClaimEvent::Claimed { owner }) if owner.starts_with("_inbox/"))
-    })
 }
 
 impl Add for Omitted {

@@ -171,7 +171,7 @@ async fn verify(app: &App, selection: &Selection, start: &mut [Seen]) -> Result<
             None => require_reached(app, position, deadline).await?,
         }
         if let Some(claimed) = seen.checksum
-            && claimed != checksums.at(position, deadline).await?
+            && !claimed.matches(checksums.at(position, deadline).await?)
         {
             return Err(other_history(position));
         }

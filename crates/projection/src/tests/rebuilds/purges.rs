@@ -113,7 +113,7 @@ pub(super) fn purge(world: &mut World, id: &str) -> Position {
     );
     let stream = StreamName::in_shard(BOOKKEEPING_TYPE, "purge", shard, SHARDS).unwrap();
     let draft = world.draft_with(&stream, 1, now_us, |head| {
-        let (sequence, listed) = (head.first_sequence, [account(id)]);
+        let (sequence, listed) = (head.first_sequence, vec![account(id)].into());
         erasure::purge_record(&stream, sequence, now_us, &listed, Vec::new()).unwrap()
     });
     world.append(shard, vec![draft])

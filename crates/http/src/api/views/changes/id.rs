@@ -53,7 +53,7 @@ pub(crate) async fn is_known(
         }
     }
     match claimed {
-        Some(claimed) => Ok(claimed == checksum(&positions, checksums, deadline).await?),
+        Some(claimed) => Ok(claimed.matches(checksum(&positions, checksums, deadline).await?)),
         None => Ok(true),
     }
 }
