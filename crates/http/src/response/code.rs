@@ -329,8 +329,8 @@ codes! {
     AggregateErased "aggregate-erased" GONE false NotApplied
         "The aggregate is erased"
         "The aggregate was erased, so it has no state or history and accepts no commands. `outcome` is `unknown` \
-         if a request with the same idempotency key was stored before the erasure. That request's result can no \
-         longer be retrieved."
+         if a request with the same idempotency key was stored before the erasure, or if a purge may have removed \
+         the key. Such a request's result cannot be retrieved."
         "Delete your copies of its data. The id cannot be used again: create a new aggregate under another.";
     SequenceMismatch "sequence-mismatch" PRECONDITION_FAILED false NotApplied
         "The aggregate is at another sequence number"

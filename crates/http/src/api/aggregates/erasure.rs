@@ -153,7 +153,7 @@ fn release_endpoint() -> Endpoint {
     let counts = |description: &str| json!({"type": "object", "additionalProperties": integer(), "description": description});
     let batch = json!({
         "released": counts("The number of unique values that were released, by the `type/id` of the aggregate that \
-            held them."),
+            held them, or by `_purged/TYPE` once it is purged."),
         "blocked": counts("The number of unique values that stay taken because the aggregate that holds them has \
             pending effects."),
         "next_cursor": nullable_string(),
