@@ -312,6 +312,12 @@ async fn an_effect_keeps_the_outcome_that_it_had_before_the_tombstone() {
     assert_eq!(deliver(&world, "a", "done", add(5)).await, done);
     assert_eq!(deliver(&world, "a", "rejected", take(99)).await, rejected);
     accepted(erase(&world, "a", plain()).await);
+    deliver(&world, "a", "late", late()).await;
+    // The late receipt must hold nothing of its request, because the purge may have finished already.
+    let receipt = world.journal.log().pop().unwrap();
+    let head = RecordView::open(&receipt.bytes).unwrap().head;
+    assert_eq!((head.command, head.fingerprint), ("", [0; 16]));
+    assert!(!receipt.bytes.windows(5).any(|bytes| bytes == b"grace"));
     for term in [2, 3] {
         assert_eq!(deliver(&world, "a", "done", add(5)).await, done);
         assert_eq!(deliver(&world, "a", "rejected", take(99)).await, rejected);
@@ -322,10 +328,6 @@ async fn an_effect_keeps_the_outcome_that_it_had_before_the_tombstone() {
         world.lead(term).await;
         world.journal.purge();
     }
-    // The late receipt must need no redaction, because the purge may have finished already.
-    let receipt = world.journal.log().pop().unwrap();
-    assert_eq!(erasure::redact(&receipt, &|_| true).unwrap(), None);
-    assert!(!receipt.bytes.windows(5).any(|bytes| bytes == b"grace"));
 }
 
 #[tokio::test]
@@ -439,15 +441,20 @@ async fn a_transaction_with_an_erased_participant_is_gone_even_as_a_retry() {
         );
         accepted(erase(&world, erased, plain()).await);
         let total = world.total(other).await;
-        for (key, term) in [("k", 2), ("k", 3), ("new", 4)] {
-            let answer = transact(&world, with_key(key, list.clone())).await;
-            assert!(
-                matches!(&answer, TransactionAnswer::Failed(it)
-                    if it.kind == FailureKind::Erased { is_key_used: key == "k" }),
-                "{answer:?}"
-            );
-            world.lead(term).await;
-            world.journal.purge();
+        for (is_purged, next_term) in [(false, 2), (false, 3), (true, 4)] {
+            if is_purged {
+                world.journal.purge();
+            }
+            for key in ["k", "new"] {
+                let answer = transact(&world, with_key(key, list.clone())).await;
+                let is_key_used = is_purged || key == "k";
+                assert!(
+                    matches!(&answer, TransactionAnswer::Failed(it)
+                        if it.kind == FailureKind::Erased { is_key_used }),
+                    "{answer:?}"
+                );
+            }
+            world.lead(next_term).await;
         }
         assert_eq!(world.total(other).await, total);
     }

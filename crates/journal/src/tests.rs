@@ -1,5 +1,6 @@
 //! Tests of the journal. `conformance` runs on every disk; `damage` and `directory` cover file-level failures.
 
+mod claims;
 mod conformance;
 mod cost;
 mod damage;

@@ -210,7 +210,9 @@ fn schedules_go_with_their_target_wherever_they_lie() {
     let Ok(Located::Listed(records)) = located else {
         panic!("{located:?}");
     };
-    assert_eq!(Vec::from_iter(records.iter().map(|it| it.shard)), [1, 0]);
+    let mut shards = Vec::from_iter(records.iter().map(|it| it.shard));
+    shards.dedup();
+    assert_eq!(shards, [1, 0]);
 }
 
 #[test]

@@ -3,11 +3,13 @@
 use std::fs;
 use std::path::PathBuf;
 
+use harness::erasure::places;
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{
     self, Action, Delivery, EffectId, JsonCommand, StoredEffect, Update,
 };
-use phalanx_actors::format::erasure;
+use phalanx_actors::format::erasure::claims::{ClaimPurge, mark};
+use phalanx_actors::format::erasure::{self, Purge};
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::StreamName;
@@ -100,10 +102,14 @@ impl Shard {
     }
 
     async fn command(&mut self, id: &str) {
-        let stream = person(id);
+        self.secret(&person(id), id).await;
+    }
+
+    /// Ships a record of `stream` that holds the secret of the person `id`.
+    async fn secret(&mut self, stream: &StreamName, id: &str) {
         let head = RecordHead {
             stream: stream.as_str(),
-            first_sequence: self.sequence(&stream),
+            first_sequence: self.sequence(stream),
             event_count: 1,
             time_us: self.time_us(),
             command: "Tell",
@@ -123,9 +129,13 @@ impl Shard {
     }
 
     async fn list(&mut self, id: &str) {
-        let (own, listed) = (name("_effects", "1"), vec![person(id)].into());
+        self.purge_record(&vec![person(id)].into()).await;
+    }
+
+    async fn purge_record(&mut self, purge: &Purge) {
+        let own = name("_effects", "1");
         let (sequence, time_us) = (self.sequence(&own), self.time_us());
-        let draft = erasure::purge_record(&own, sequence, time_us, &listed, Vec::new());
+        let draft = erasure::purge_record(&own, sequence, time_us, purge, Vec::new());
         self.ship(draft.unwrap()).await;
     }
 
@@ -170,7 +180,7 @@ impl Shard {
     fn files_of(&self, id: &str) -> usize {
         let text = format!("secret of {id}");
         let entries = fs::read_dir(self.path(&self.folder.name())).unwrap();
-        let found = entries.map(|entry| harness::erasure::places(&entry.unwrap().path(), &text));
+        let found = entries.map(|entry| places(&entry.unwrap().path(), &text));
         found.filter(|places| !places.is_empty()).count()
     }
 
@@ -203,12 +213,44 @@ async fn a_purge_reaches_packs_merged_segments_and_partial_writes_and_keeps_the_
     assert_eq!((shard.files_of("ada"), shard.files_of("bob")), (0, 3));
     assert_eq!(fs::read(shard.segment(4)).unwrap(), untouched);
     shard.command("bob").await;
-    let expected = shard.records.iter().map(|it| match it.stream.id() {
-        "ada" => erasure::stub(it).unwrap(),
-        _ => it.clone(),
+    let expected = shard.records.iter().map(|it| {
+        let stub = erasure::redact(it, &|stream| *stream == person("ada"));
+        stub.unwrap().unwrap_or_else(|| it.clone())
     });
     assert_eq!(shard.read().await, expected.collect::<Vec<_>>());
     assert!(!shard.purger().await.needs_scan());
+}
+
+#[tokio::test]
+async fn a_purge_of_claims_removes_only_the_marked_records_and_makes_the_erasure_final() {
+    let mut shard = Shard::new().await;
+    let (own, shared) = (
+        name("_claim", "0123456789ab"),
+        name("_claim", "ba9876543210"),
+    );
+    for (claim, id) in [(&own, "ada"), (&shared, "ada"), (&shared, "bob")] {
+        shard.secret(claim, id).await;
+    }
+    shard.erase("ada").await;
+    let claims = Some(ClaimPurge {
+        holders: vec![person("ada")],
+        records: shard.records[..2].iter().map(mark).collect(),
+        losses: Vec::new(),
+    });
+    let streams = Vec::new();
+    shard.purge_record(&Purge { streams, claims }).await;
+    let holds = |claim: &StreamName| !places(shard.directory.path(), claim.id()).is_empty();
+    assert!(holds(&own));
+
+    assert_eq!(shard.purge().await, 5);
+    assert!(!holds(&own) && holds(&shared));
+    assert_eq!((shard.files_of("ada"), shard.files_of("bob")), (0, 1));
+    assert_eq!(shard.read().await[2..], shard.records[2..]);
+    let manifest = Manifest::read(&shard.folder.store, 0).await.unwrap();
+    assert_eq!(manifest.format, 5);
+    let mut erased = ErasedAggregates::new(shard.erasures(0).await);
+    let undone = erased.undo(&shard.folder.store, &manifest).await.unwrap();
+    assert!(Vec::from_iter(undone).is_empty());
 }
 
 #[tokio::test]

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use phalanx_actors::format::codec;
+use phalanx_actors::format::codec::{self, ValueType};
 use phalanx_actors::format::effects::{Action, BOOKKEEPING_TYPE};
-use phalanx_actors::format::erasure::{self, is_stub, is_tombstone};
+use phalanx_actors::format::erasure::{self, Purge, is_stub, is_tombstone};
 use phalanx_actors::format::record::{Draft, Record, RecordView, hash_key};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed, FeedCursor, Journal as _};
@@ -13,6 +13,8 @@ use phalanx_actors::replay::ports::{Feed, FeedCursor, Journal as _};
 use super::effects::{self, section, send, timer};
 use super::golden::hex;
 use super::kit::{self, Bench, append, apply, read_all, stream};
+use crate::format::disk::{Batch, Durability, Table};
+use crate::format::effect_rows;
 use crate::format::erasure_rows::{self, Erasure, LastPurge, ProgressRow, PurgeRow, ScanCursor};
 use crate::write::erasures::{ErasureState, Erasures};
 use crate::{Journal, LogEntry, LogPayload, MemoryDisk};
@@ -41,7 +43,7 @@ impl Log {
     }
 
     /// The sequence number and position of the next record.
-    fn next(&mut self, of: &StreamName) -> (u64, u64) {
+    pub(super) fn next(&mut self, of: &StreamName) -> (u64, u64) {
         let sequence = self.sequences.entry(of.clone()).or_default();
         *sequence += 1;
         self.position += 1;
@@ -74,11 +76,14 @@ impl Log {
     }
 
     pub(super) fn purge(&mut self, ids: &[&str]) -> Record {
+        let streams: Vec<_> = ids.iter().map(|id| stream(id)).collect();
+        self.purge_record(&streams.into())
+    }
+
+    pub(super) fn purge_record(&mut self, purge: &Purge) -> Record {
         let bookkeeping = StreamName::new(BOOKKEEPING_TYPE, "0.0").unwrap();
         let (sequence, position) = self.next(&bookkeeping);
-        let streams: Vec<_> = ids.iter().map(|id| stream(id)).collect();
-        let draft =
-            erasure::purge_record(&bookkeeping, sequence, TIME_US, &streams.into(), Vec::new());
+        let draft = erasure::purge_record(&bookkeeping, sequence, TIME_US, purge, Vec::new());
         Record::from_stored(draft.unwrap().finish(position)).unwrap()
     }
 
@@ -112,18 +117,33 @@ impl Log {
         self.apply(journal);
     }
 
-    /// The entries, with stubs for the records of these streams.
+    /// The entries, as a purge of these streams leaves them.
     pub(super) fn without(&self, ids: &[&str]) -> Vec<LogEntry> {
-        let hide = |record: Record| match ids.contains(&record.stream.id()) {
-            true => erasure::stub(&record).unwrap(),
-            false => record,
-        };
+        let is_listed = |it: &StreamName| ids.contains(&it.id());
+        self.replacing(|record| erasure::redact(record, &is_listed).unwrap())
+    }
+
+    /// The entries, with each record that `replacement` returns in place of the original.
+    pub(super) fn replacing(
+        &self,
+        replacement: impl Fn(&Record) -> Option<Record>,
+    ) -> Vec<LogEntry> {
         let entry = |entry: &LogEntry| {
-            let records = records_of(std::slice::from_ref(entry));
-            kit::entry(entry.index, records.into_iter().map(hide).collect())
+            let records = records_of(std::slice::from_ref(entry)).into_iter();
+            let records = records.map(|it| replacement(&it).unwrap_or(it));
+            kit::entry(entry.index, records.collect())
         };
         self.entries.iter().map(entry).collect()
     }
+}
+
+/// The records, with the stubs that readers get for these streams until they are purged.
+pub(super) fn hiding(entries: &[LogEntry], ids: &[&str]) -> Vec<Record> {
+    let hide = |record: Record| match ids.contains(&record.stream.id()) {
+        true => erasure::stub(&record).unwrap(),
+        false => record,
+    };
+    records_of(entries).into_iter().map(hide).collect()
 }
 
 pub(super) fn records_of(entries: &[LogEntry]) -> Vec<Record> {
@@ -167,7 +187,7 @@ fn a_tombstone_hides_its_stream_from_all_but_those_that_copy_the_log() {
         log.commit(&journal, |log| vec![log.tombstone("a", Vec::new())]);
 
         let check = |journal: &Journal| {
-            assert_eq!(whole_feed(journal, SHARD), records_of(&log.without(&["a"])));
+            assert_eq!(whole_feed(journal, SHARD), hiding(&log.entries, &["a"]));
             let own = journal.read_stream(SHARD, &a, 1, 9).unwrap();
             assert!(own.len() == 3 && own.iter().all(is_stub) && is_tombstone(&own[2]));
             assert_eq!(journal.peek_stream(SHARD, &a, 1, 9).unwrap(), own);
@@ -312,6 +332,58 @@ fn a_replica_that_catches_up_from_stubs_ends_with_the_same_rows() {
     assert_eq!(effect_rows(&first), effect_rows(&late));
 }
 
+/// A purge record as releases up to 0.6.0 write it.
+fn without_claims(id: &str) -> Purge {
+    Purge {
+        streams: vec![stream(id)],
+        claims: None,
+    }
+}
+
+#[test]
+fn a_stream_that_an_earlier_release_has_purged_awaits_another_purge() {
+    for bench in Bench::all() {
+        let (journal, mut log, a) = (bench.open(), Log::of(SHARD), stream("a"));
+        log.commit(&journal, |log| {
+            vec![log.event("a", "secret"), log.tombstone("a", Vec::new())]
+        });
+        log.commit(&journal, |log| vec![log.purge_record(&without_claims("a"))]);
+        let row = |purge| Erasure {
+            tombstone: Some(2),
+            time_us: TIME_US,
+            purge,
+        };
+        let assert_listed_at = |journal: &Journal, purge: Option<u64>| {
+            assert_eq!(journal.erasure(SHARD, &a).unwrap(), Some(row(purge)));
+            assert_eq!(journal.is_listed_for_purge(SHARD, &a, 2), purge.is_some());
+            let awaiting = journal.awaiting_purge(SHARD, None, 9).unwrap();
+            let tombstones: Vec<u64> = awaiting.iter().map(|it| it.position).collect();
+            assert_eq!(tombstones, Vec::from_iter(purge.is_none().then_some(2)));
+            let counted = journal.purge_progress(SHARD).awaiting;
+            assert_eq!(counted, u64::from(purge.is_none()));
+        };
+        assert_listed_at(&journal, None);
+        super::purge::finish(&journal);
+        assert!(journal.has_purged(SHARD, 3) && !bench.holds("secret"));
+        assert_listed_at(&journal, None);
+
+        // The rows that the earlier release has derived from the same log.
+        let (mut batch, listed) = (Batch::default(), effect_rows::seal(&row(Some(3))).unwrap());
+        let key = erasure_rows::erasure_key(SHARD, &a);
+        batch.put(Table::Index, &key, [&listed[..]]);
+        batch.delete(Table::Index, &erasure_rows::awaiting_key(SHARD, &a));
+        let disk = &journal.0.shared.disk;
+        disk.write(&batch, Durability::Lazy).unwrap();
+        disk.flush().unwrap();
+        let journal = bench.reopen(journal);
+        assert_listed_at(&journal, None);
+
+        log.commit(&journal, |log| vec![log.purge(&["a"])]);
+        assert_listed_at(&journal, Some(4));
+        assert_listed_at(&bench.reopen(journal), Some(4));
+    }
+}
+
 #[test]
 fn an_offline_reader_hides_a_stream_whose_tombstone_was_never_indexed() {
     let bench = Bench::rocks();
@@ -331,7 +403,7 @@ fn a_read_that_a_purge_overtakes_is_repeated() {
     let original = Log::of(SHARD).event("a", "secret");
     let stub = erasure::stub(&original).unwrap();
     let (erasures, mut state) = (Erasures::default(), ErasureState::default());
-    state.list(&original.stream, 7);
+    state.add_purge(&vec![original.stream.clone()].into(), 7);
     erasures.replace(state);
     let mut rows = vec![stub.clone(), original];
     let read = erasures.hiding(|| {
@@ -373,9 +445,18 @@ fn stored_bytes() {
         index: 3,
         time_us: 1,
     };
-    let streams = vec![a];
-    let purge = codec::to_bytes(&PurgeRow { record, streams }).unwrap();
-    assert_eq!(hex(&purge), "09030201096163636f756e740061");
+    for (purge, bytes) in [
+        (without_claims("a"), "09030201096163636f756e740061"),
+        (vec![a].into(), "09030201096163636f756e740061000000"),
+    ] {
+        let row = PurgeRow { record, purge };
+        let sealed = row.seal().unwrap();
+        assert_eq!(
+            hex(codec::open(ValueType::Entry, &sealed).unwrap().1),
+            bytes
+        );
+        assert_eq!(PurgeRow::open(&sealed).unwrap(), row);
+    }
     let progress = ProgressRow {
         purged: 5,
         redacted: 6,

@@ -4,10 +4,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use phalanx_actors::format::effects::{Action, Delivery, JsonCommand};
+use phalanx_actors::format::record::{Record, hash_key};
 use phalanx_actors::replay::ports::Journal as _;
 
-use super::erasure::{Log, SHARD, records_of, whole_feed};
+use super::erasure::{Log, SHARD, hiding, records_of, whole_feed};
 use super::kit::{self, Bench, read_all, stream, wait};
 use super::space::{blob_files, discard};
 use crate::format::disk::{Batch, Durability, Table};
@@ -23,8 +25,8 @@ const IN_SNAPSHOT: &str = "Ez1XoK0wBi7MrYt9";
 const IN_TRUNCATED: &str = "Ug2DlS6qCn8JhAp3";
 const SECRETS: [&str; 4] = [IN_EVENT, IN_EFFECT, IN_SNAPSHOT, IN_TRUNCATED];
 
-const STEP_BYTES: usize = 4 << 10;
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STEP_BYTES: usize = 4 << 10;
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Takes steps until one is `wanted`.
 fn step_until(journal: &Journal, wanted: impl Fn(PurgeStep) -> bool) -> PurgeStep {
@@ -45,10 +47,17 @@ pub(super) fn finish(journal: &Journal) {
     step_until(journal, |step| step == PurgeStep::Idle);
 }
 
-fn one_step(journal: &Journal) -> PurgeStep {
+pub(super) fn one_step(journal: &Journal) -> PurgeStep {
     step_until(journal, |step| {
         matches!(step, PurgeStep::Progress { .. } | PurgeStep::Idle)
     })
+}
+
+/// Reopens a journal of RocksDB with an empty index.
+pub(super) fn without_index(bench: &Bench, journal: Journal) -> Journal {
+    drop(journal);
+    request_index_rebuild(&bench.path()).unwrap();
+    bench.open()
 }
 
 fn found(bench: &Bench) -> Vec<&'static str> {
@@ -125,12 +134,22 @@ impl Scene {
 
     /// Asserts the invariants that hold after every purge step.
     fn assert_sound(&self, bench: &Bench, journal: &Journal) {
-        let hidden = records_of(&self.log.without(&["a", "later"]));
-        assert_eq!(whole_feed(journal, SHARD), hidden);
+        let [hidden, purged] =
+            [&self.log.entries, &self.log.without(&["a"])].map(|it| hiding(it, &["a", "later"]));
+        // A record that the scan has reached is read in its shorter form.
+        let lengthened = |records: Vec<Record>| -> Vec<Record> {
+            let lengthen = |record: Record| match purged.iter().position(|it| *it == record) {
+                Some(at) => hidden[at].clone(),
+                None => record,
+            };
+            records.into_iter().map(lengthen).collect()
+        };
+        assert_eq!(lengthened(whole_feed(journal, SHARD)), hidden);
         for id in ["a", "b", "later"] {
             let mut own = hidden.clone();
             own.retain(|record| record.stream == stream(id));
-            assert_eq!(journal.read_stream(SHARD, &stream(id), 1, 99).unwrap(), own);
+            let read = journal.read_stream(SHARD, &stream(id), 1, 99).unwrap();
+            assert_eq!(lengthened(read), own);
         }
         assert_eq!(read_all(journal, 2), self.other.entries);
         if journal.has_purged(SHARD, self.purge) {
@@ -141,7 +160,9 @@ impl Scene {
     fn assert_purged(&self, bench: &Bench, journal: &Journal) {
         assert!(journal.has_purged(SHARD, self.purge));
         self.assert_sound(bench, journal);
-        assert_eq!(read_all(journal, SHARD), self.log.without(&["a"]));
+        let purged = self.log.without(&["a"]);
+        assert_eq!(read_all(journal, SHARD), purged);
+        assert_eq!(whole_feed(journal, SHARD), hiding(&purged, &["later"]));
         let progress = journal.purge_progress(SHARD);
         assert_eq!((progress.awaiting, progress.purging), (1, 0));
         assert_eq!(progress.purged_through, self.purge);
@@ -251,13 +272,8 @@ fn a_purge_on_rocksdb_ends_although_it_is_killed_ever_later() {
 fn progress_survives_a_rebuild_of_the_index() {
     let bench = Bench::rocks();
     let (scene, journal) = Scene::write(&bench);
-    let rebuild = |journal: Journal| {
-        drop(journal);
-        request_index_rebuild(&bench.path()).unwrap();
-        bench.open()
-    };
     one_step(&journal);
-    let journal = rebuild(journal);
+    let journal = without_index(&bench, journal);
     assert!(journal.purge_progress(SHARD).scanned_entries > 0);
     let step = journal.purge_step(STEP_BYTES).unwrap();
     assert!(matches!(step, PurgeStep::Waiting { .. }), "{step:?}");
@@ -265,10 +281,75 @@ fn progress_survives_a_rebuild_of_the_index() {
     scene.other.apply(&journal);
     finish(&journal);
 
-    drop(rebuild(journal));
+    drop(without_index(&bench, journal));
     let journal = scene.restart(&bench);
     assert_eq!(journal.purge_step(STEP_BYTES).unwrap(), PurgeStep::Idle);
     scene.assert_purged(&bench, &journal);
+}
+
+/// Their stubs would fit into one row, but the rows stay as they were.
+#[test]
+fn a_long_run_of_large_records_is_read_after_its_purge_and_a_rebuild_of_the_index() {
+    let bench = Bench::rocks();
+    let (journal, mut log) = (bench.open(), Log::of(SHARD));
+    log.commit(&journal, |log| {
+        let mut records: Vec<_> = (0..20).map(|_| log.event("a", &"x".repeat(5000))).collect();
+        records.push(log.event("b", "kept"));
+        records
+    });
+    log.commit(&journal, |log| {
+        vec![log.tombstone("a", Vec::new()), log.purge(&["a"])]
+    });
+    finish(&journal);
+    let check = |journal: &Journal| {
+        for id in ["a", "b"] {
+            let mut own = records_of(&log.without(&["a"]));
+            own.retain(|record| record.stream == stream(id));
+            for (skipped, first) in own.iter().enumerate() {
+                let read = journal.read_stream(SHARD, &stream(id), first.first_sequence, 99);
+                assert_eq!(read.unwrap(), own[skipped..]);
+            }
+        }
+    };
+    check(&journal);
+    let journal = without_index(&bench, journal);
+    log.apply(&journal);
+    check(&journal);
+    check(&bench.reopen(journal));
+}
+
+#[test]
+fn a_purge_removes_ordinary_keys_and_keeps_lasting_ones() {
+    for bench in Bench::all() {
+        let (journal, mut log) = (bench.open(), Log::of(SHARD));
+        log.commit(&journal, |log| {
+            vec![
+                log.event("a", IN_EVENT),
+                log.effects("a", Vec::new()),
+                log.event("b", "kept"),
+                log.tombstone("a", Vec::new()),
+                log.purge(&["a"]),
+            ]
+        });
+        let positions = || {
+            [("a", "key-1"), ("a", "lasting"), ("b", "key-3")].map(|(id, key)| {
+                let (key, now) = (hash_key(key), Timestamp::UNIX_EPOCH);
+                let found = journal.find_key(SHARD, &stream(id), key, now).unwrap();
+                found.map(|record| record.first_position)
+            })
+        };
+        let has_row = || {
+            let mut key = Vec::new();
+            rows::dedup_key(&mut key, SHARD, &stream("a"), hash_key("key-1"));
+            let row = journal.0.shared.disk.get(Table::Index, &key);
+            row.unwrap().is_some()
+        };
+        assert_eq!(positions(), [Some(1), Some(2), Some(3)]);
+        assert!(has_row() && bench.holds("key-1"));
+        finish(&journal);
+        assert_eq!(positions(), [None, Some(2), Some(3)]);
+        assert!(!has_row() && !bench.holds("key-1"));
+    }
 }
 
 #[test]
