@@ -4,6 +4,7 @@ mod backup;
 mod commands;
 mod deployments;
 mod holders;
+mod purges;
 mod transactions;
 
 use harness::backup::state;

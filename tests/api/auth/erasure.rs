@@ -88,4 +88,18 @@ fn releasing_claims_needs_operate_and_is_audited() {
     let recorded = entries(&secured, 1);
     assert_eq!(recorded[0]["principal"], "ops");
     assert_eq!(recorded[0]["path"], path);
+
+    // A cursor names a claim by the hash of its value.
+    let paged = format!("{path}?cursor=0.{}&dry_run=false", "5e".repeat(32));
+    assert_eq!(
+        secured.send("ops", Request::new("POST", &paged)).status,
+        200
+    );
+    let recorded = entries(&secured, 2);
+    let mut paths: Vec<&str> = recorded
+        .iter()
+        .filter_map(|it| it["path"].as_str())
+        .collect();
+    paths.sort_unstable();
+    assert_eq!(paths, [path, &format!("{path}?dry_run=false")]);
 }

@@ -100,6 +100,28 @@ fn the_id_of_an_erased_event_resumes_the_stream_before_and_after_the_purge() {
 }
 
 #[test]
+fn the_id_of_an_erased_event_resumes_a_views_changes_after_the_purge() {
+    const CHANGES: &str = "/v1/views/accounts/changes";
+    let fixture = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 1));
+    let (mut http, address) = (fixture.node.client(), fixture.node.address);
+    let mut stream = Stream::open(address, CHANGES, None);
+    assert_eq!(stream.told().kind, "reset");
+    client::store(&mut http, &open("gone"));
+    let closed = client::store(&mut http, &super::close("gone"));
+    while stream.event()["position"] != closed {}
+    let of_erased = stream.last_id.clone();
+    let has_checksum = of_erased.ends_with(&format!(",{closed}"));
+    assert!(has_checksum, "{of_erased}");
+
+    client::store(&mut http, &erase("account/gone", ""));
+    let removal = stream.event();
+    assert_eq!(removal["rows"], json!([{"key": "gone", "removed": true}]));
+    purge(&mut http, "account/gone");
+    let mut again = Stream::open(address, CHANGES, Some(&of_erased));
+    assert_eq!(again.event(), removal);
+}
+
+#[test]
 fn its_pending_effects_are_listed_without_their_bodies_and_still_delivered() {
     let fixture = Fixture::new();
     let mut http = fixture.node.client();

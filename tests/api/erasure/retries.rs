@@ -11,21 +11,24 @@ use crate::transactions::{condition, item, list, move_money};
 const GONE: &str = "acme!gone";
 const KEPT: &str = "acme!kept";
 
-/// Erases [`GONE`], and checks at once, after a restart and after the purge.
-fn check_after_erasure(mut fixture: Fixture, check: impl Fn(&mut Client)) {
+/// Erases [`GONE`], and checks at once and after the purge, each also after a restart. `check` is told whether the
+/// aggregate is purged.
+fn check_after_erasure(mut fixture: Fixture, check: impl Fn(&mut Client, bool)) {
     let (mut http, aggregate) = (fixture.node.client(), format!("account/{GONE}"));
     client::store(&mut http, &close(GONE));
     client::store(&mut http, &erase(&aggregate, ""));
-    check(&mut http);
+    check(&mut http, false);
     fixture.kill_and_restart();
     let mut http = fixture.node.client();
-    check(&mut http);
+    check(&mut http, false);
     purge(&mut http, &aggregate);
-    check(&mut http);
+    check(&mut http, true);
+    fixture.kill_and_restart();
+    check(&mut fixture.node.client(), true);
 }
 
 #[test]
-fn only_a_request_under_an_unused_key_is_called_not_applied() {
+fn only_a_request_whose_key_is_known_to_be_unused_is_called_not_applied() {
     let fixture = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 2));
     let mut http = fixture.node.client();
     for id in [GONE, KEPT] {
@@ -43,14 +46,25 @@ fn only_a_request_under_an_unused_key_is_called_not_applied() {
         let stored = http.send(&request.clone().key(&index.to_string()));
         assert!(stored.status < 300, "{}", stored.text());
     }
-    check_after_erasure(fixture, |http| {
+    check_after_erasure(fixture, |http, is_purged| {
         for (index, request) in requests.iter().enumerate() {
-            for (key, outcome) in [(&*index.to_string(), "unknown"), ("new", "not_applied")] {
-                let problem = http.send(&request.clone().key(key)).json();
+            // A schedule's key is a lasting one, which a purge keeps.
+            let has_lost_keys = is_purged && index < requests.len() - 1;
+            let of_unused_key = if has_lost_keys {
+                "unknown"
+            } else {
+                "not_applied"
+            };
+            for (request, outcome) in [
+                (request.clone().key(&index.to_string()), "unknown"),
+                (request.clone().key("new"), of_unused_key),
+                (request.clone(), "not_applied"),
+            ] {
+                let problem = http.send(&request).json();
                 assert_eq!(
                     [&problem["code"], &problem["outcome"]],
                     ["aggregate-erased", outcome],
-                    "request {index}"
+                    "{request:?}, purged: {is_purged}"
                 );
             }
         }
@@ -75,7 +89,7 @@ fn what_a_lasting_key_has_accepted_stays_accepted() {
     };
     assert_eq!(withdraw(&mut http, "accepted")["status"], 200);
     assert_eq!(withdraw(&mut http, "rejected")["status"], 422);
-    check_after_erasure(fixture, |http| {
+    check_after_erasure(fixture, |http, _| {
         let again = withdraw(http, "accepted");
         let events = json!([{"type": "unknown", "sequence_number": 3}]);
         assert_eq!(again["body"]["events"], events, "{again}");

@@ -1,8 +1,11 @@
 //! `phalanx claims release --erased`.
 
 use harness::backup::{Ran, file_url, point, restore};
-use harness::doctor::wait_findings;
-use harness::erasure::{MARKER, erase_and_start_purge, erase_request, places, wait_for_only};
+use harness::doctor::{assert_says, wait_findings};
+use harness::erasure::{
+    MARKER, claim_hash, erase_and_start_purge, erase_request, places, places_with_both,
+    wait_for_only,
+};
 use harness::node::{Node, NodeSetup};
 use harness::temp_dir;
 use serde_json::{Value, json};
@@ -36,9 +39,9 @@ fn takes(node: &Node, id: &str, value: &str) -> bool {
 }
 
 #[track_caller]
-fn finds(site: &Fixture, codes: &[&str]) {
+fn finds(site: &Fixture, codes: &[&str]) -> Vec<Value> {
     let arguments = ["doctor", "--json", "--ignore=no-auth,no-backup"];
-    wait_findings(|| Ran::asking(site.node.address, &arguments), codes);
+    wait_findings(|| Ran::asking(site.node.address, &arguments), codes)
 }
 
 #[test]
@@ -122,10 +125,63 @@ fn a_release_before_or_after_the_purge_leaves_no_value_in_any_file() {
     let mut http = site.node.client();
     erase_and_start_purge(&mut http, &["script/b"]);
     wait_for_only(&mut http, &["script/a", "script/b"], &[]);
-    assert!(release(&site, &[]).ok().contains("script/b"));
+    assert!(release(&site, &[]).ok().contains("_purged/script"));
     let left = places(&site.setup.data_dir, MARKER);
     assert!(left.is_empty(), "{left:?}");
     assert!(takes(&site.node, "c", &first) && takes(&site.node, "d", &second));
+}
+
+#[test]
+fn an_unreleased_claim_loses_its_holders_id_and_goes_with_the_purge_after_its_release() {
+    let mut site = serving(&["script"]);
+    let (data, hash) = (site.setup.data_dir.clone(), claim_hash("names", "name"));
+    let purge = |site: &Fixture, aggregate: &str| {
+        let mut http = site.node.client();
+        erase_and_start_purge(&mut http, &[aggregate]);
+        wait_for_only(&mut http, &[aggregate], &[]);
+    };
+    assert!(takes(&site.node, "lovelace", "name"));
+    assert!(!places_with_both(&data, &hash, "lovelace").is_empty());
+    purge(&site, "script/lovelace");
+    assert_eq!(places_with_both(&data, &hash, "lovelace"), [""; 0]);
+    assert!(!takes(&site.node, "early", "name"));
+    site.kill_and_restart();
+    assert!(!takes(&site.node, "late", "name"));
+    assert_says(&finds(&site, &["claim-of-erased"])[0], "`_purged/script`");
+
+    let released = release(&site, &["--json"]).ok();
+    let expected = json!({"released": {"_purged/script": 1}, "blocked": {}});
+    assert_eq!(serde_json::from_str::<Value>(&released).unwrap(), expected);
+    finds(&site, &[]);
+    // The hash stays for as long as an aggregate that tried to take the value.
+    purge(&site, "script/early");
+    assert!(!places(&data, &hash).is_empty());
+    purge(&site, "script/late");
+    assert_eq!(places(&data, &hash), [""; 0]);
+
+    site.kill_and_restart();
+    assert!(takes(&site.node, "heir", "name"));
+    site.kill_and_restart();
+    assert!(!takes(&site.node, "rival", "name"));
+}
+
+#[test]
+fn an_export_counts_the_claims_that_are_held_after_a_purge() {
+    let site = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 1));
+    site.deploy("script", &fixture("script"));
+    let release = json!({"outcome": [{"release": "names", "value": "freed"}]});
+    assert!(takes(&site.node, "keeper", "kept") && takes(&site.node, "tidy", "freed"));
+    site.run("script/tidy", "PlanErasure", release);
+    let (mut http, erased) = (site.node.client(), ["script/keeper", "script/tidy"]);
+    erase_and_start_purge(&mut http, &erased);
+    wait_for_only(&mut http, &erased, &[]);
+    // The sequence numbers of these claims begin wherever the purge has left them.
+    for (held, id) in [(2, "freed"), (3, "new")] {
+        assert!(takes(&site.node, id, id));
+        let export = http.get("/v1/export");
+        let omitted = export.header("Phalanx-Omitted").unwrap();
+        assert!(omitted.starts_with(&format!("claims={held},")), "{omitted}");
+    }
 }
 
 #[test]

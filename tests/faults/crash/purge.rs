@@ -1,5 +1,5 @@
 //! Kill -9 at each named step of a purge, while clients deposit money. After the restart the purge ends by itself,
-//! no file holds the erased text, and nothing else is lost.
+//! no file holds the erased text or its hash, and nothing else is lost.
 //!
 //! `PHALANX_PURGE_KILLS` limits the steps of each group; by default all are visited.
 
@@ -26,6 +26,7 @@ pub(super) const FAILPOINTS: [&[&str]; 4] = [
     &[
         "erasure::requested",
         "erasure::schedules_erased",
+        "erasure::before_claims_record",
         "erasure::before_record",
         "erasure::after_record",
         "erasure::ended",

@@ -2,12 +2,14 @@
 
 pub(crate) mod search;
 
+use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
-pub use self::search::{Content, contents, places};
+pub use self::search::{Content, contents, places, places_with_both};
 use crate::backup::{file_url, state};
 use crate::http::{Client, Request};
 use crate::node::NodeSetup;
@@ -60,6 +62,23 @@ pub fn plant(http: &mut Client) {
     let target = "/v1/aggregates/account/ada/commands/Deposit?delay=86400s";
     let scheduled = http.send(&Request::post(target, deposit.to_string()).key("later"));
     assert_eq!(scheduled.status, 202, "{}", scheduled.text());
+}
+
+/// The hash by which a value's claim is named, as text. A unique function's namespace is `TYPE/NAME`. The first digits
+/// are left out, because a table does not repeat the prefix that a key shares with the one before it.
+pub fn claim_hash(namespace: &str, value: &str) -> String {
+    let length = (namespace.len() as u64).to_le_bytes();
+    let input = [&length[..], namespace.as_bytes(), value.as_bytes()].concat();
+    let mut text = String::new();
+    for byte in &digest(&SHA256, &input).as_ref()[8..] {
+        write!(text, "{byte:02x}").expect("a string can grow");
+    }
+    text
+}
+
+/// The [`claim_hash`] of the address that [`plant`] gives to [`PERSON`].
+pub fn planted_hash() -> String {
+    claim_hash("customer-email", &format!("{MARKER}@example.com"))
 }
 
 /// `aggregate` is `type/id`.
@@ -118,11 +137,13 @@ pub fn wait_found(path: &Path, kind: &str) {
     );
 }
 
-/// Asserts that no file below `path` holds [`MARKER`], while the other customer's name is still found.
+/// Asserts that no file below `path` holds [`MARKER`] or [`planted_hash`], while the other customer's name is still found.
 #[track_caller]
 pub fn assert_purged(path: &Path) {
     let left = places(path, MARKER);
     assert!(left.is_empty(), "the marker is left in {left:#?}");
+    let left = places(path, &planted_hash());
+    assert!(left.is_empty(), "the address's hash is left in {left:#?}");
     let kept = places(path, BYSTANDER);
     assert!(!kept.is_empty(), "{} has lost too much", path.display());
 }

@@ -84,6 +84,13 @@ pub fn places(path: &Path, text: &str) -> Vec<String> {
     found.map(|it| it.place).collect()
 }
 
+/// Like [`places`], for two texts within one stored value, such as a record or a snapshot.
+pub fn places_with_both(path: &Path, first: &str, second: &str) -> Vec<String> {
+    let (first, second) = (first.as_bytes(), second.as_bytes());
+    let found = contents(path).filter(|it| it.find_together(first, second).is_some());
+    found.map(|it| it.place).collect()
+}
+
 fn files(path: &Path) -> Vec<PathBuf> {
     if !path.is_dir() {
         return vec![path.to_owned()];
