@@ -200,6 +200,7 @@ fn assert_whole(node: &Node, answers: &Value) {
         }
     }
     if let Some(recorded) = answers.get("format_3") {
+        format_3::purge(&mut node.client());
         assert_keeps(&format_3::answers(&mut node.client()), recorded, "format_3");
     }
     let format_4 = answers.get("format_4");
@@ -255,6 +256,10 @@ fn a_later_data_directory_opens_whole_and_continues_its_work_and_its_backup() {
         let url = backup::file_url(&directory.path().join("backup"));
         let setup = setup_for(directory.path(), &answers).inheriting();
         let setup = setup.set("BACKUP__URL", &url);
+        if answers.get("format_3").is_some() {
+            format_3::assert_has_leftovers(&setup.data_dir);
+            format_3::assert_has_leftovers(&directory.path().join("backup"));
+        }
         let node = setup.start();
 
         assert_whole(&node, &answers);
@@ -276,6 +281,9 @@ fn a_released_backup_restores_whole_and_continues_its_work() {
         let url = backup::file_url(&directory.path().join("backup"));
         let setup = setup_for(directory.path(), &answers).inheriting();
         backup::restore(&setup, &url, &["--point", "recorded"]).ok();
+        if answers.get("format_3").is_some() {
+            format_3::assert_has_leftovers(&setup.data_dir);
+        }
         let node = setup.start();
 
         assert_whole(&node, &answers);

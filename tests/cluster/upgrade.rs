@@ -2,10 +2,12 @@
 
 mod faults;
 
+use std::path::Path;
 use std::time::Instant;
 
 use harness::backup::balance;
 use harness::cluster::Cluster;
+use harness::erasure::PERSON;
 use harness::http::Request;
 use harness::load::{Load, assert_unharmed, assert_went_on, audit, patient, summary};
 use harness::standby::Site;
@@ -73,6 +75,35 @@ fn a_cluster_rolls_forward_under_load_and_back_before_its_last_member() {
     assert_unharmed(&deposits, 300);
     assert_went_on(&deposits, began, replaced);
     audit(cluster.anywhere(), &deposits);
+}
+
+#[test]
+fn the_next_purge_removes_the_hash_that_a_purge_of_the_last_release_has_left() {
+    let Some(older) = last_release("a purge of the last release") else {
+        return;
+    };
+    let directory = temp_dir();
+    let backup = directory.path().join("backup");
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        erasure::keeping_copies(patient(setup), &backup).built_as(&older)
+    });
+    let mut http = cluster.anywhere();
+    erasure::plant(&mut http);
+    erasure::erase_and_start_purge(&mut http, &PERSON);
+    erasure::wait_for_only(&mut http, &PERSON, &[]);
+    let has_hash = |path: &Path| !erasure::places(path, &erasure::planted_hash()).is_empty();
+    assert!(has_hash(&backup) && cluster.setups.iter().all(|it| has_hash(&it.data_dir)));
+
+    for node in 1..=3 {
+        cluster.restart_with(node, |setup| setup.built_as(build::binary()));
+        cluster.wait_ready(node);
+    }
+    let mut http = cluster.anywhere();
+    erasure::wait_for_only(&mut http, &PERSON, &["purge"]);
+    erasure::erase_and_start_purge(&mut http, &[]);
+    erasure::wait_for_only(&mut http, &PERSON, &[]);
+    erasure::assert_purged(directory.path());
+    erasure::assert_erased(&mut http);
 }
 
 /// Stores an erased account, a large order and a module.

@@ -9,8 +9,8 @@ use harness::http::{Client, Request};
 
 use super::{assert_whole, setup, stop_and_verify, unpack};
 
-/// The prescription's dosage, and the owner and currency of the closed account as an event stores them.
-const TEXTS: [&str; 2] = ["daily", "bo\u{3}USD"];
+/// The prescription's dosage, the owner and currency of the closed account as an event stores them, and a key of each.
+const TEXTS: [&str; 4] = ["daily", "bo\u{3}USD", "key-8", "key-12"];
 const ERASED: [&str; 2] = ["prescription/p-1", "account/a-2"];
 const KEPT: [&str; 3] = ["account/a-1", "order/o-1", "workshop_day/north@2026-11-21"];
 

@@ -7,7 +7,9 @@ use std::path::Path;
 use harness::backup::state;
 use harness::client::{self, expect_success};
 use harness::cluster::SOON;
-use harness::erasure::{self, PERSON, erase_and_start_purge, places, wait_for_only};
+use harness::erasure::{
+    self, PERSON, erase_and_start_purge, places, places_with_both, planted_hash, wait_for_only,
+};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::wait;
@@ -92,6 +94,7 @@ pub(super) fn begin(setup: &NodeSetup) {
 pub(super) fn end(http: &mut Client) {
     expect_success(http, &retried_transaction());
     client::store(http, &erasure::erase_request(UNPURGED));
+    wait_for_only(http, &[UNPURGED], &["purge"]);
 }
 
 /// The responses to record or compare, by path. Changes no data.
@@ -128,18 +131,38 @@ pub(super) fn answers(http: &mut Client) -> Value {
         let (kind, id) = aggregate.split_once('/').unwrap();
         answers[format!("/v1/aggregates/{aggregate}")] = json!({"state": state(http, kind, id)});
     }
-    wait_for_only(http, &[PERSON[0], PERSON[1], PURGED], &[]);
-    wait_for_only(http, &[UNPURGED], &["purge"]);
     answers
 }
 
-/// Call after resuming effects. Asserts that modules work, and that a purge leaves no erased data in `directory`.
-pub(super) fn finish(http: &mut Client, directory: &Path) {
-    assert!(!places(directory, UNPURGED_OWNER).is_empty());
+/// The places of what the release has left: an erased owner, and a purged person's hash and ordinary keys.
+fn leftovers(directory: &Path) -> [Vec<String>; 4] {
+    // A record has the length of its key in front of it.
+    [
+        places(directory, UNPURGED_OWNER),
+        places(directory, &planted_hash()),
+        places_with_both(directory, "customer\0ada", "\x08register"),
+        places_with_both(directory, "account\0ada", "\x0cCloseAccount"),
+    ]
+}
+
+/// Call before a node starts, since that purges at once.
+pub(super) fn assert_has_leftovers(directory: &Path) {
+    let found = leftovers(directory);
+    assert!(found.iter().all(|it| !it.is_empty()), "{found:#?}");
+}
+
+/// Waits until the node has repeated the release's purge without being asked, and then purges the rest.
+pub(super) fn purge(http: &mut Client) {
+    wait_for_only(http, &[PERSON[0], PERSON[1], PURGED], &[]);
     erase_and_start_purge(http, &[]);
     wait_for_only(http, &[UNPURGED], &[]);
-    let left = places(directory, UNPURGED_OWNER);
-    assert!(left.is_empty(), "the owner is left in {left:#?}");
+}
+
+/// Call after [`purge`], and after resuming effects. Asserts that modules work, and that no erased data is left in
+/// `directory`.
+pub(super) fn finish(http: &mut Client, directory: &Path) {
+    let left = leftovers(directory);
+    assert!(left.iter().all(Vec::is_empty), "{left:#?}");
     erasure::assert_purged(directory);
 
     // Version 2 handled the timer's command. The fixture's version 3 handles the next top-up.
