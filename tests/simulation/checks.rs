@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{BOOKKEEPING_TYPE, home_stream};
+use phalanx_actors::format::erasure::claims::{is_sparse, is_void};
 use phalanx_actors::format::erasure::is_tombstone;
 use phalanx_actors::format::record::FLAG_GENERATED_KEY;
 use phalanx_actors::format::record::{Record, hash_key};
@@ -58,7 +59,7 @@ impl Copy {
                 copy.keys
                     .push(journal.find_key(shard, &home, record.key_hash, at)?);
             }
-            if !copy.streams.contains_key(&record.stream) {
+            if !is_void(record) && !copy.streams.contains_key(&record.stream) {
                 let read = read_stream(journal, shard, &record.stream)?;
                 copy.streams.insert(record.stream.clone(), read);
             }
@@ -69,7 +70,7 @@ impl Copy {
     /// Whether the index knows of everything in the log, and of nothing else.
     fn is_indexed(&self) -> bool {
         let mut streams: BTreeMap<StreamName, Vec<Record>> = BTreeMap::new();
-        for record in records(&self.log) {
+        for record in records(&self.log).filter(|it| !is_void(it)) {
             let stream = streams.entry(record.stream.clone()).or_default();
             stream.push(record.clone());
         }
@@ -84,11 +85,11 @@ impl Copy {
     }
 }
 
-/// Whether the record has an idempotency key. Effect bookkeeping has none, and a transaction keeps its
-/// key in the group header.
+/// Whether the record has an idempotency key. Effect bookkeeping has none, a transaction keeps its
+/// key in the group header, and a purge removes some.
 fn has_key(record: &Record) -> bool {
-    let is_member = record.stream.partition().is_some() && record.flags & FLAG_GENERATED_KEY != 0;
-    !is_member && home_stream(record).unwrap().aggregate_type() != BOOKKEEPING_TYPE
+    record.flags & FLAG_GENERATED_KEY == 0
+        && home_stream(record).unwrap().aggregate_type() != BOOKKEEPING_TYPE
 }
 
 pub(crate) fn records(log: &[LogEntry]) -> impl Iterator<Item = &Record> {
@@ -117,6 +118,9 @@ fn read_stream(
     shard: ShardId,
     stream: &StreamName,
 ) -> Result<Vec<Record>, JournalError> {
+    if is_sparse(stream) {
+        return journal.claim_history(shard, stream);
+    }
     let mut records: Vec<Record> = Vec::new();
     loop {
         let next = |last: &Record| last.first_sequence + u64::from(last.event_count);

@@ -14,6 +14,7 @@ mod key_filters;
 mod model;
 mod network;
 mod node;
+mod originals;
 mod plots;
 mod seeded_rng;
 mod siege;
@@ -125,7 +126,8 @@ fn one_seed() {
          plots={} effects={} receipts={} transfers={} refunds={} timers={} dropped_timers={} \
          taken_values={} transactions={} in_doubt={} rolled_back={} transaction_replays={} \
          name_takeovers={} name_moves={} taken_names={} deployed_names={} restored_names={} \
-         erased={} purges={} confirmed_purges={} filtered_keys={} outage_ms={} simulated_ms={} real_ms={}",
+         erased={} purges={} confirmed_purges={} names_after_purges={} \
+         filtered_keys={} outage_ms={} simulated_ms={} real_ms={}",
         report.hash,
         report.steps,
         report.acknowledged,
@@ -163,6 +165,7 @@ fn one_seed() {
         report.erasures.erased,
         report.erasures.purges,
         report.erasures.confirmed,
+        report.erasures.names_after_purges,
         key_filters::ruled_out(),
         report.outage.as_millis(),
         report.simulated.as_millis(),
@@ -376,6 +379,10 @@ fn no_seed_breaks_a_promise() {
     assert!(
         sum("confirmed_purges") >= count / RUNS_PER_CONFIRMED_PURGE,
         "a status that never says `purged` under faults passes"
+    );
+    assert!(
+        sum("names_after_purges") >= count / RUNS_PER_CONFIRMED_PURGE,
+        "too few names are taken after a purge of claims"
     );
     let mut repairs = count / RUNS_PER_REPAIR;
     if count < SEEDS_FOR_A_SHARE {

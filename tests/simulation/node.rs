@@ -32,6 +32,7 @@ use crate::damage_tracker::DamageTracker;
 use crate::effects::alarm::Alarm;
 use crate::erasure::person::Person;
 use crate::network::Network;
+use crate::originals::Originals;
 use crate::seeded_rng::{SeededRng, Trace};
 use crate::unique::profile::{self, Build};
 use crate::watch::Terms;
@@ -107,6 +108,7 @@ pub(crate) struct Node {
     terms: Arc<Terms>,
     /// Which replicas were damaged, over all nodes.
     damage_tracker: Arc<DamageTracker>,
+    originals: Arc<Originals>,
     /// How long the disk takes for a write, in microseconds.
     pub(crate) disk_us: Arc<Mutex<(u64, u64)>>,
     /// The code version that the node runs from its next start.
@@ -143,6 +145,7 @@ impl Node {
         network: Arc<Network>,
         terms: Arc<Terms>,
         damage_tracker: Arc<DamageTracker>,
+        originals: Arc<Originals>,
         rng: SeededRng,
         clock: Arc<SimulatedClock>,
     ) -> Self {
@@ -157,6 +160,7 @@ impl Node {
             clock,
             terms,
             damage_tracker,
+            originals,
             disk_us: Arc::new(Mutex::new(DISK_US)),
             build: profile::ORIGINAL,
             running: None,
@@ -239,6 +243,7 @@ impl Node {
             journal.clone(),
             Arc::clone(&self.rng),
             Arc::clone(&self.disk_us),
+            Arc::clone(&self.originals),
         ));
         let mut types = TypeRegistry::default();
         types.register::<Account>().unwrap();
@@ -383,6 +388,7 @@ async fn work(
     journal: Journal,
     rng: Arc<SeededRng>,
     pace: Arc<Mutex<(u64, u64)>>,
+    originals: Arc<Originals>,
 ) {
     loop {
         tokio::select! {
@@ -395,6 +401,7 @@ async fn work(
         }
         let (from, to) = *pace.lock();
         tokio::time::sleep(rng.micros(from, to)).await;
+        originals.catch_up(&journal);
         journal.step();
     }
 }

@@ -1,7 +1,6 @@
 //! Unique values: clients whose profiles race for a few names, swap them, give them up and are erased.
 //!
-//! A purge leaves only the idempotency keys of a profile's records, so the check takes the names from the
-//! requests.
+//! The check finds the request of each record by its idempotency key, and takes the names from there.
 
 mod backup;
 pub(crate) mod profile;
@@ -14,6 +13,7 @@ use std::time::Duration;
 
 use harness::unique::history::{self, Operation, Outcome, Streams, Verdict, Write};
 use parking_lot::Mutex;
+use phalanx_actors::format::erasure::is_shortened;
 use phalanx_actors::format::record::{Record, RecordView};
 use phalanx_actors::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
 use phalanx_actors::names::{ShardId, StreamName};
@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep};
 use crate::checks::records;
 use crate::clients::{ClientContext, is_not_applied};
 use crate::effects::request;
+use crate::originals::Originals;
 use crate::seeded_rng::{SeededRng, Trace};
 use crate::world::World;
 
@@ -74,8 +75,16 @@ impl UniqueHistory {
     }
 
     /// Compares the answers with the logs.
-    pub(crate) fn check(&self, trace: &Trace, logs: &BTreeMap<ShardId, Vec<LogEntry>>) -> Verdict {
-        let streams = streams_of(logs.values().flat_map(|log| records(log)));
+    pub(crate) fn check(
+        &self,
+        trace: &Trace,
+        logs: &BTreeMap<ShardId, Vec<LogEntry>>,
+        originals: &Originals,
+    ) -> Verdict {
+        let mut streams = Streams::new();
+        for (shard, log) in logs {
+            add_keys(&mut streams, *shard, records(log), originals);
+        }
         let mut verdict = history::check(&self.operations, &streams);
         for violation in verdict.violations.drain(..) {
             trace.violated(violation);
@@ -84,8 +93,12 @@ impl UniqueHistory {
     }
 
     /// Forgets the requests of which a restore has kept no record.
-    fn rewind<'a>(&mut self, kept: impl Iterator<Item = &'a Record>) {
-        let keys: BTreeSet<String> = streams_of(kept).into_values().flatten().collect();
+    fn rewind(&mut self, kept: &[Vec<Record>], originals: &Originals) {
+        let mut streams = Streams::new();
+        for (shard, log) in (0..).zip(kept) {
+            add_keys(&mut streams, shard, log.iter(), originals);
+        }
+        let keys: BTreeSet<String> = streams.into_values().flatten().collect();
         self.operations.retain(|it| keys.contains(&it.key));
         self.names.clear();
         for operation in &self.operations {
@@ -94,18 +107,22 @@ impl UniqueHistory {
     }
 }
 
-fn streams_of<'a>(all: impl Iterator<Item = &'a Record>) -> Streams {
-    let mut streams = Streams::new();
-    for record in all {
-        if record.stream.aggregate_type() == profile::TYPE {
-            let key = RecordView::open(&record.bytes).unwrap().head.key.to_owned();
-            streams
-                .entry(record.stream.id().to_owned())
-                .or_default()
-                .push(key);
-        }
+/// Adds the keys of a shard's profiles, also those that a purge has removed.
+fn add_keys<'a>(
+    streams: &mut Streams,
+    shard: ShardId,
+    log: impl Iterator<Item = &'a Record>,
+    originals: &Originals,
+) {
+    for record in log.filter(|it| it.stream.aggregate_type() == profile::TYPE) {
+        let keyed = match is_shortened(record) {
+            true => originals.of(shard, record),
+            false => record.clone(),
+        };
+        let key = RecordView::open(&keyed.bytes).unwrap().head.key.to_owned();
+        let id = record.stream.id().to_owned();
+        streams.entry(id).or_default().push(key);
     }
-    streams
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

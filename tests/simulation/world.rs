@@ -25,6 +25,7 @@ use crate::erasure::{self, Register, checks::ErasureTally};
 use crate::faults::{self, FaultCounts};
 use crate::network::{LinkConditions, Network};
 use crate::node::{DISK_US, Node, START_US, SimulatedClock};
+use crate::originals::Originals;
 use crate::seeded_rng::{SeededRng, Trace};
 use crate::siege;
 use crate::transactions::{self, TransactionLog, checks::TransactionTally};
@@ -71,6 +72,7 @@ pub(crate) struct World {
     pub(crate) context: Arc<ClientContext>,
     pub(crate) transaction_log: Arc<TransactionLog>,
     pub(crate) register: Arc<Register>,
+    pub(crate) originals: Arc<Originals>,
     pub(crate) unique_history: Arc<Mutex<UniqueHistory>>,
     pub(crate) rng: SeededRng,
     pub(crate) clock: Arc<SimulatedClock>,
@@ -178,13 +180,23 @@ impl World {
         let clock = SimulatedClock::new(rng.between(1, count));
         let terms = Terms::new(Arc::clone(&trace));
         let damage_tracker = DamageTracker::new(Arc::clone(&trace));
+        let originals = Arc::new(Originals::new(shards));
         let factor = usize::try_from(all[0].cluster.replication_factor).unwrap();
         let nodes: Vec<Node> = all
             .into_iter()
             .map(|settings| {
                 let (network, terms) = (Arc::clone(&network), Arc::clone(&terms));
                 let (damage_tracker, clock) = (Arc::clone(&damage_tracker), Arc::clone(&clock));
-                Node::new(settings, network, terms, damage_tracker, rng.fork(), clock)
+                let (originals, rng) = (Arc::clone(&originals), rng.fork());
+                Node::new(
+                    settings,
+                    network,
+                    terms,
+                    damage_tracker,
+                    originals,
+                    rng,
+                    clock,
+                )
             })
             .collect();
         let stream = |number| StreamName::new("account", &format!("a{number}")).unwrap();
@@ -198,6 +210,7 @@ impl World {
         });
         Self {
             register: Register::new(&nodes),
+            originals,
             nodes,
             network,
             trace,
@@ -228,6 +241,8 @@ impl World {
             Arc::clone(&self.network),
             Terms::new(Arc::clone(&self.trace)),
             DamageTracker::new(Arc::clone(&self.trace)),
+            // Nothing is purged after the restore.
+            Arc::new(Originals::new(0)),
             self.rng.fork(),
             Arc::clone(&self.clock),
         );
@@ -598,8 +613,10 @@ impl World {
         (
             effects::checks::effects_fit(&self.trace, &longest, days),
             transactions::checks::transactions_fit(&self.trace, &longest, &self.transaction_log),
-            erasure::checks::erasures_fit(&self.trace, &longest, &self.register),
-            self.unique_history.lock().check(&self.trace, &longest),
+            erasure::checks::erasures_fit(&self.trace, &longest, &self.originals, &self.register),
+            self.unique_history
+                .lock()
+                .check(&self.trace, &longest, &self.originals),
         )
     }
 }

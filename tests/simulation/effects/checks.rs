@@ -12,6 +12,7 @@ use phalanx_actors::Aggregate;
 use phalanx_actors::effects::claims::{Claim, ClaimEvent};
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
+use phalanx_actors::format::erasure::claims::{is_sparse, is_void};
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Record, RecordView, hash_key};
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
@@ -55,7 +56,7 @@ pub(crate) fn effects_fit(
     let all = logs.values().flat_map(|log| records(log));
     let mut checker = Checker {
         trace,
-        records: all.filter(|record| owns(&record.stream)).collect(),
+        records: all.filter(|it| owns(&it.stream) && !is_void(it)).collect(),
         tally: EffectTally::default(),
     };
     checker.streams_have_no_gaps();
@@ -97,15 +98,17 @@ impl<'a> Checker<'a> {
         states
     }
 
+    /// Except that a claim skips sequence numbers after a purge.
     fn streams_have_no_gaps(&self) {
         let mut ends: BTreeMap<&StreamName, u64> = BTreeMap::new();
         for record in &self.records {
             let (stream, first) = (&record.stream, record.first_sequence);
             let end = ends.entry(stream).or_default();
-            self.expect(first == *end + 1, || {
-                format!("{stream}: event {first} follows {end}")
-            });
-            *end += u64::from(record.event_count);
+            self.expect(
+                first == *end + 1 || (first > *end && is_sparse(stream)),
+                || format!("{stream}: event {first} follows {end}"),
+            );
+            *end = record.last_sequence();
         }
     }
 

@@ -5,15 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{self, Change};
-use phalanx_actors::format::erasure::{is_stub, is_tombstone, lost_effects, original_checksum};
+use phalanx_actors::format::erasure::claims::is_void;
+use phalanx_actors::format::erasure::{is_stub, is_tombstone, lost_effects, purge};
 use phalanx_actors::format::group;
-use phalanx_actors::format::record::{Record, RecordView, hash_key};
+use phalanx_actors::format::record::{
+    FLAG_GENERATED_KEY, FLAG_LASTING_KEY, Record, RecordView, hash_key,
+};
+use phalanx_actors::format::unique::{ClaimChange, UNIQUE_TYPE, change_of};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_journal::LogEntry;
 
 use super::person::{Person, Step};
 use super::{Register, State, Stored, WITNESS, person_named, schedule_of};
 use crate::checks::records;
+use crate::originals::Originals;
 use crate::seeded_rng::Trace;
 use crate::unique;
 
@@ -26,12 +31,17 @@ pub(crate) struct ErasureTally {
     pub(crate) purges: u32,
     /// Persons reported as `purged` during the faults.
     pub(crate) confirmed: u32,
+    /// Unique names that were claimed during the faults, in a shard whose claims a purge had changed before.
+    pub(crate) names_after_purges: usize,
 }
 
 struct Checker<'a> {
     trace: &'a Trace,
     /// The records of all workloads, shard by shard, in log order.
     records: Vec<&'a Record>,
+    /// What each of them was before any purge.
+    originals: Vec<Record>,
+    /// By the hashes of their original keys.
     by_key: BTreeMap<u128, Vec<&'a Record>>,
     /// The streams that have a tombstone.
     erased: BTreeSet<StreamName>,
@@ -41,16 +51,23 @@ struct Checker<'a> {
 pub(crate) fn erasures_fit(
     trace: &Trace,
     logs: &BTreeMap<ShardId, Vec<LogEntry>>,
+    originals: &Originals,
     register: &Register,
 ) -> ErasureTally {
+    let originals: Vec<Vec<Record>> = logs
+        .iter()
+        .map(|(shard, log)| records(log).map(|it| originals.of(*shard, it)).collect())
+        .collect();
     let mut checker = Checker {
         trace,
         records: logs.values().flat_map(|log| records(log)).collect(),
+        originals: originals.concat(),
         by_key: BTreeMap::new(),
         erased: BTreeSet::new(),
     };
     checker.index();
     checker.only_erased_streams_have_changed();
+    checker.claims_have_lost_only_the_erased();
     checker.each_effect_has_one_outcome();
     let persons: Vec<&StreamName> = checker.erased.iter().filter(|it| is_person(it)).collect();
     for person in &persons {
@@ -65,6 +82,7 @@ pub(crate) fn erasures_fit(
         erased: persons.len(),
         purges: state.purges,
         confirmed: state.confirmed,
+        names_after_purges: originals.iter().map(|it| names_after_purge(it)).sum(),
     }
 }
 
@@ -77,7 +95,7 @@ impl<'a> Checker<'a> {
 
     /// Also: a tombstone is the last record of its stream.
     fn index(&mut self) {
-        for &record in &self.records {
+        for (&record, original) in self.records.iter().zip(&self.originals) {
             let stream = &record.stream;
             self.expect(!self.erased.contains(stream), || {
                 format!("{stream} has a record after its tombstone")
@@ -85,7 +103,10 @@ impl<'a> Checker<'a> {
             if is_tombstone(record) {
                 self.erased.insert(stream.clone());
             }
-            self.by_key.entry(record.key_hash).or_default().push(record);
+            self.by_key
+                .entry(original.key_hash)
+                .or_default()
+                .push(record);
         }
     }
 
@@ -94,23 +115,45 @@ impl<'a> Checker<'a> {
         found.map_or(&[][..], Vec::as_slice)
     }
 
-    /// A record counts as unchanged if it still has its original checksum.
+    /// Also: a stub has its key if and only if that is a lasting one.
     fn only_erased_streams_have_changed(&self) {
-        for record in &self.records {
-            let (stream, sequence) = (&record.stream, record.first_sequence);
+        for (&record, original) in self.records.iter().zip(&self.originals) {
+            let (stream, sequence) = (&original.stream, original.first_sequence);
             self.expect(is_stub(record) == self.erased.contains(stream), || {
                 format!("{stream}, event {sequence}: stub {}", is_stub(record))
             });
-            let checksum = u32::from_le_bytes(record.bytes[9..13].try_into().unwrap());
-            let is_changed = checksum != original_checksum(record);
-            let home = effects::home_stream(record).unwrap();
-            let participants = group::participants(record).unwrap();
-            let may_change = participants
-                .iter()
-                .chain([&home])
-                .any(|it| self.erased.contains(it));
-            self.expect(!is_changed || may_change, || {
+            let key_flags = original.flags & (FLAG_LASTING_KEY | FLAG_GENERATED_KEY);
+            let key_hash = match key_flags == FLAG_LASTING_KEY {
+                true => original.key_hash,
+                false => hash_key(""),
+            };
+            self.expect(!is_stub(record) || record.key_hash == key_hash, || {
+                format!("{stream}, event {sequence}: its stub has the wrong key")
+            });
+            let home = effects::home_stream(original).unwrap();
+            let participants = group::participants(original).unwrap();
+            let mut concerned = participants.iter().chain([&home]);
+            let may_change = is_of_name(original) || concerned.any(|it| self.erased.contains(it));
+            self.expect(record == original || may_change, || {
                 format!("{stream}, event {sequence} has changed, and {home} is not erased")
+            });
+        }
+    }
+
+    /// A record of a unique name is a void if it listed an erased profile. It is whole if it listed only others.
+    fn claims_have_lost_only_the_erased(&self) {
+        let profiles = self.erased.iter().filter(|it| unique::owns(it));
+        let erased: BTreeSet<&str> = profiles.map(StreamName::id).collect();
+        let pairs = self.records.iter().zip(&self.originals);
+        for (record, original) in pairs.filter(|(_, original)| is_of_name(original)) {
+            let listed = holders(original);
+            let lists_erased = listed.iter().any(|id| erased.contains(id.as_str()));
+            let fits = match is_void(record) {
+                true => lists_erased || listed.is_empty(),
+                false => !lists_erased && holders(record) == listed,
+            };
+            self.expect(fits, || {
+                format!("a claim that listed {listed:?} is purged wrongly: {record:?}")
             });
         }
     }
@@ -135,7 +178,7 @@ impl<'a> Checker<'a> {
         });
     }
 
-    /// A stub keeps its key, its sequence number and its position.
+    /// A stub keeps its sequence number and its position.
     fn is_in_its_place(&self, stored: &Stored) {
         let (reply, found) = (&stored.reply, self.under_key(&stored.key));
         let fits = |record: &Record| {
@@ -180,6 +223,26 @@ impl<'a> Checker<'a> {
             }
         }
     }
+}
+
+fn is_of_name(record: &Record) -> bool {
+    record.stream.aggregate_type() == UNIQUE_TYPE
+}
+
+fn holders(record: &Record) -> Vec<String> {
+    let ClaimChange::Listed { holders, .. } = change_of(record).unwrap();
+    holders
+}
+
+/// Counts a shard's claims of names after its first purge of claims.
+fn names_after_purge(originals: &[Record]) -> usize {
+    let purges_claims = |record: &Record| {
+        let claims = purge(record).and_then(|it| it.claims);
+        claims.is_some_and(|it| !it.is_empty())
+    };
+    let later = originals.iter().skip_while(|it| !purges_claims(it));
+    let claims = later.filter(|it| is_of_name(it) && !holders(it).is_empty());
+    claims.count()
 }
 
 fn is_person(stream: &StreamName) -> bool {

@@ -45,13 +45,16 @@ pub(crate) async fn run(world: &mut World) -> StageTally {
     let deployed = Box::pin(finish(world, clients)).await;
     Box::pin(world.settle()).await;
     let logs = read_logs(world, |shard| world.copies(shard).next().unwrap());
-    world.unique_history.lock().check(&world.trace, &logs);
+    world
+        .unique_history
+        .lock()
+        .check(&world.trace, &logs, &world.originals);
 
     let restored_logs = backup::restore(&world.rng, &logs, &earliest_ends);
     world
         .unique_history
         .lock()
-        .rewind(restored_logs.iter().flatten());
+        .rewind(&restored_logs, &world.originals);
     world.replace_cluster(restored_logs);
     Box::pin(world.mend()).await;
     let clients = start_clients(world);
@@ -63,7 +66,10 @@ pub(crate) async fn run(world: &mut World) -> StageTally {
     // Lets the only replica apply what it has acknowledged.
     sleep(POLL_INTERVAL).await;
     let logs = read_logs(world, |_| &world.nodes[0]);
-    world.unique_history.lock().check(&world.trace, &logs);
+    world
+        .unique_history
+        .lock()
+        .check(&world.trace, &logs, &world.originals);
     StageTally { deployed, restored }
 }
 
