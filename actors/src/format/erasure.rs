@@ -100,19 +100,14 @@ pub(crate) fn is_erased_version(version: u16) -> bool {
     matches!(version, STUB | TOMBSTONE | TOMBSTONE_STUB)
 }
 
-/// Whether the record has lost its content, to a purge of any release or to a read that hides it.
-#[must_use]
-pub fn is_redacted(record: &Record) -> bool {
-    matches!(
-        version(record),
-        STUB | TOMBSTONE_STUB | REDACTED_BOOKKEEPING
-    )
-}
-
 /// What a redacted record has in place of its fingerprint: its original checksum or its original length, and 0 for the
 /// other. Releases up to 0.6.0 kept the checksum, and padded the record to its length.
 fn original(record: &Record) -> Option<(u32, u32)> {
-    let view = is_redacted(record).then(|| RecordView::open(&record.bytes));
+    let is_redacted = matches!(
+        version(record),
+        STUB | TOMBSTONE_STUB | REDACTED_BOOKKEEPING
+    );
+    let view = is_redacted.then(|| RecordView::open(&record.bytes));
     let [c0, c1, c2, c3, l0, l1, l2, l3, ..] = view?.ok()?.head.fingerprint;
     let [checksum, length] = [[c0, c1, c2, c3], [l0, l1, l2, l3]].map(u32::from_le_bytes);
     Some((checksum, length))

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure;
+use phalanx_actors::format::record::{Record, RecordView};
 use phalanx_base::util::blocking;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::rate_limit::pace;
@@ -247,8 +248,11 @@ pub(crate) async fn find_unpurged(folder: &ShardFolder) -> Result<Option<String>
             Err(error) if error.is_damage() => continue,
             read => read?,
         };
-        // What an earlier release has redacted is longer, but holds no data.
-        segment.records.retain(|it| !erasure::is_redacted(it));
+        // A record without a command holds no data, although an earlier release has left it longer.
+        let is_emptied = |it: &Record| {
+            RecordView::open(&it.bytes).is_ok_and(|view| view.head.command.is_empty())
+        };
+        segment.records.retain(|it| !is_emptied(it));
         if let Some(found) = redact(&purges, segment).await? {
             let store = &folder.store;
             return Ok(Some(format!(
