@@ -145,9 +145,10 @@ pub(crate) fn copies_agree(trace: &Trace, shard: ShardId, copies: &[(u64, Copy)]
     for (node, Copy { log: other, .. }) in others {
         if log != other {
             let at = log.iter().zip(other).position(|(a, b)| a != b);
+            let differing = records(log).zip(records(other)).find(|(a, b)| a != b);
             trace.violated(format!(
                 "shard {shard}: the logs of node {first} ({} entries) and node {node} ({}) differ \
-                 at {at:?}",
+                 at {at:?}: {differing:?}",
                 log.len(),
                 other.len()
             ));

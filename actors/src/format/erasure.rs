@@ -357,10 +357,15 @@ fn short_head<'a>(record: &Record, view: &RecordView<'a>, keeps_key: bool) -> Re
     let dropped = FLAG_REQUEST_ID | flag_if(!keeps_key, FLAG_LASTING_KEY);
     RecordHead {
         key: if keeps_key { head.key } else { "" },
-        fingerprint: ((original_length(record) as u128) << 32).to_le_bytes(),
+        fingerprint: noted_length(original_length(record)),
         flags: (head.flags & !dropped) | flag_if(!keeps_key, FLAG_GENERATED_KEY),
         ..head
     }
+}
+
+/// The fingerprint field of a shortened record: see [`original`].
+fn noted_length(length: usize) -> [u8; 16] {
+    ((length as u128) << 32).to_le_bytes()
 }
 
 /// Builds the record that takes the place of `record`.

@@ -384,7 +384,8 @@ fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired(cloud
     let node = setup.start();
     let mut http = node.client();
     purge(&mut http);
-    wait_for_only(&mut http, &["timeline-0"]);
+    // The purge shortens the new timeline's tombstone, which leaves an old version too.
+    wait_for_only(&mut http, &["backup", "timeline-0"]);
     refuse_version_lists(&store);
     wait_for_only(&mut http, &["backup"]);
     let words = match cloud {

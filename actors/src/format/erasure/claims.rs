@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{REDACTED_BOOKKEEPING, rewrite, short_head};
+use super::{REDACTED_BOOKKEEPING, noted_length, rewrite, short_head};
 use crate::api::aggregate::Aggregate as _;
 use crate::api::effects::claims::Claim;
 use crate::api::evolution::schema_of;
@@ -122,7 +122,10 @@ impl ClaimFilter {
             mut lost_at,
         } = unique::change_of(record)?;
         let count = lost_at.len();
-        lost_at.retain(|&(shard, number)| !self.losses.contains_key(&Position { shard, number }));
+        // Change only records before the purge record, so that replicas agree however they group their scans.
+        lost_at.retain(|&(shard, number)| {
+            self.losses.get(&Position { shard, number }) < Some(&record.first_position)
+        });
         if lost_at.len() == count {
             return Ok(None);
         }
@@ -152,6 +155,8 @@ fn void(record: &Record) -> Result<Record, CodecError> {
     let is_hash = |id: &str| id.bytes().all(|byte| byte.is_ascii_hexdigit());
     if is_sparse(&record.stream) || is_hash(record.stream.id()) {
         (head.stream, head.first_sequence) = (VOID_STREAM, 1);
+        // It joins no row, so it needs no length. That would differ between replicas, if one had dropped a loss first.
+        head.fingerprint = noted_length(1);
     }
     let events = vec![BookkeepingEvent::Recorded {}; record.event_count as usize];
     let events = EncodedEvents::unchecked(REDACTED_BOOKKEEPING, &events)?;

@@ -381,7 +381,7 @@ fn the_stored_bytes_are_unchanged() {
     assert_eq!(parts(&stub(&record).unwrap()), (vec![0xfc, 0xff], payload));
 
     let short = redacted(&record, "a");
-    let request = [&[0; 6][..], &[71, 0, 0, 0], &[0; 8][..]].concat();
+    let request = [&[0; 6][..], &[73, 0, 0, 0], &[0; 8][..]].concat();
     let payload = [name, &request, flags_and_trace, no_event, no_section].concat();
     assert_eq!(parts(&short), (vec![0xfc, 0xff], payload));
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{Action, Delivery, JsonCommand};
-use phalanx_actors::format::record::{Record, hash_key};
+use phalanx_actors::format::record::{Draft, Record, RecordHead, RecordView, hash_key};
 use phalanx_actors::replay::ports::Journal as _;
 
 use super::erasure::{Log, SHARD, hiding, records_of, whole_feed};
@@ -322,11 +322,20 @@ fn a_long_run_of_large_records_is_read_after_its_purge_and_a_rebuild_of_the_inde
 fn a_purge_removes_ordinary_keys_and_keeps_lasting_ones() {
     for bench in Bench::all() {
         let (journal, mut log) = (bench.open(), Log::of(SHARD));
+        // Dated now, or a compaction would drop the keys as expired.
+        let recent = |old: Record| {
+            let head = RecordHead {
+                time_us: Timestamp::now().as_microsecond(),
+                ..RecordView::open(&old.bytes).unwrap().head
+            };
+            let draft = Draft::new(&head, 1, &[IN_EVENT]).unwrap();
+            Record::from_stored(draft.finish(old.first_position)).unwrap()
+        };
         log.commit(&journal, |log| {
             vec![
-                log.event("a", IN_EVENT),
+                recent(log.event("a", "")),
                 log.effects("a", Vec::new()),
-                log.event("b", "kept"),
+                recent(log.event("b", "")),
                 log.tombstone("a", Vec::new()),
                 log.purge(&["a"]),
             ]
