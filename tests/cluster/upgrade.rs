@@ -99,8 +99,7 @@ fn the_next_purge_removes_the_hash_that_a_purge_of_the_last_release_has_left() {
         cluster.wait_ready(node);
     }
     let mut http = cluster.anywhere();
-    erasure::wait_for_only(&mut http, &PERSON, &["purge"]);
-    erasure::erase_and_start_purge(&mut http, &[]);
+    // Nobody asks for this purge.
     erasure::wait_for_only(&mut http, &PERSON, &[]);
     erasure::assert_purged(directory.path());
     erasure::assert_erased(&mut http);

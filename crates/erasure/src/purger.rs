@@ -155,9 +155,11 @@ impl Purger<'_> {
             true => self.advance().await,
             false => Ok(()),
         };
-        if awaiting > 0 && self.has_interval_passed(awaiting).await? {
+        let router = &self.service.router;
+        let is_possible = router.require_format(erasure::FORMAT, "a purge").is_ok();
+        if awaiting > 0 && is_possible && self.has_interval_passed(awaiting).await? {
             // Purge all shards together, so that views are rebuilt only once.
-            client::purge_now(&self.service.router, COMMAND_TIMEOUT).await?;
+            client::purge_now(router, COMMAND_TIMEOUT).await?;
         }
         advanced
     }

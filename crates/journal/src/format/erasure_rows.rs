@@ -26,6 +26,9 @@ const KIND_ERASURE: u8 = 5;
 const AWAITING: u8 = 5;
 const PURGES: u8 = 6;
 
+/// The time of a stream that awaits a purge although a release up to 0.6.0 has listed it, so that one is due at once.
+pub(crate) const OVERDUE_US: i64 = 0;
+
 /// A record's role in an erasure.
 #[derive(Debug)]
 pub(crate) enum Marker {
@@ -66,7 +69,7 @@ pub struct Erasure {
 }
 
 /// An erased stream. The position and time are those of its tombstone or, if there is none, of its first redacted
-/// record.
+/// record. The time is 0 if only an earlier release has purged it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ErasedStream {
     pub stream: StreamName,

@@ -189,7 +189,7 @@ fn unlist_old_purges(disk: &dyn Disk, shard: ShardId) -> Result<(), ReadError> {
                 continue;
             };
             erasure.purge = None;
-            let awaiting = (erasure.tombstone.unwrap_or(after), erasure.time_us);
+            let awaiting = (erasure.tombstone.unwrap_or(after), erasure_rows::OVERDUE_US);
             let awaiting = effect_rows::seal(&awaiting).map_err(damaged)?;
             let erasure = effect_rows::seal(&erasure).map_err(damaged)?;
             batch.put(Table::Index, &key, [&erasure[..]]);

@@ -10,7 +10,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use super::effect_index::{EffectIndex, EffectIndexError};
 use super::shard::Shard;
 use crate::format::disk::{Batch, Disk, DiskError, Scan, Table};
-use crate::format::erasure_rows::{self, Erasure, LastPurge, Marker, PurgeRow};
+use crate::format::erasure_rows::{self, Erasure, LastPurge, Marker, OVERDUE_US, PurgeRow};
 use crate::format::rows;
 use crate::format::types::AppliedRecord;
 
@@ -61,6 +61,10 @@ fn list(
         // builds its index after the purge never sees these effects.
         index.remove_all(stream, |_| true)?;
         if row.purge.claims.is_none() {
+            let key = erasure_rows::awaiting_key(shard, stream);
+            if let Some((position, _)) = index.get::<(u64, i64)>(&key)? {
+                index.put(key, &(position, OVERDUE_US))?;
+            }
             continue;
         }
         let key = erasure_rows::erasure_key(shard, stream);
