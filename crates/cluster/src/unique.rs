@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::ports::BoxFuture;
@@ -124,6 +125,7 @@ impl Service {
         order.sort_by_key(|index| &gains[*index].value);
         let mut positions: Vec<Option<Position>> = vec![None; gains.len()];
         let (lowest, others) = order.split_at(order.len().min(1));
+        let (mut created, mut taken) = (Vec::new(), None);
         for batch in [lowest, others] {
             let mut takes = Vec::new();
             for index in batch {
@@ -140,9 +142,18 @@ impl Service {
                 .await?;
             for (index, claimed) in batch.iter().zip(results) {
                 match claimed {
+                    Claimed::Granted(None) if !is_dry_run => created.push(&gains[*index]),
                     Claimed::Granted(position) => positions[*index] = position,
-                    Claimed::Taken => return Ok(Verdict::Taken(*index)),
+                    Claimed::Taken => taken = taken.or(Some(*index)),
                 }
+            }
+            if let Some(index) = taken {
+                // A failure changes no answer, since a claim may list an aggregate that lacks the value.
+                let giving = created
+                    .iter()
+                    .map(|gain| claims::give_back(&self.router, gain));
+                Box::pin(join_all(giving)).await;
+                return Ok(Verdict::Taken(index));
             }
         }
         Ok(Verdict::Granted(positions))

@@ -233,15 +233,18 @@ impl Forgetter<'_> {
     }
 }
 
-/// The records of a unique value that list a target or nobody, and the pointers of the records that follow them.
+/// The records of a unique value that list a target or nobody, and the pointers of the records that follow them. Also
+/// those whose holders never had the value, such as the id of a rejected sign-up, which nobody can erase.
 fn of_unique_value(history: &[Record], targets: &[&StreamName]) -> Result<ClaimPurge, CodecError> {
     let (mut purge, mut follows_target) = (ClaimPurge::default(), false);
-    for record in history {
+    for (index, record) in history.iter().enumerate() {
         let holders = holders(record)?;
         let lists_target = targets
             .iter()
             .any(|it| holders.iter().any(|id| id == it.id()));
-        if lists_target || holders.is_empty() {
+        let next = history.get(index + 1);
+        let is_unused = next.map_or(Ok(false), |next| replaces_without_loss(next, &holders))?;
+        if lists_target || holders.is_empty() || is_unused {
             purge.records.push(mark(record));
         } else if follows_target {
             purge.losses.extend(unique::dependencies(record)?);
@@ -249,6 +252,12 @@ fn of_unique_value(history: &[Record], targets: &[&StreamName]) -> Result<ClaimP
         follows_target = lists_target;
     }
     Ok(purge)
+}
+
+/// Whether the record lists none of the `former` holders, and points to no record of theirs.
+fn replaces_without_loss(record: &Record, former: &[String]) -> Result<bool, CodecError> {
+    let is_replaced = holders(record)?.iter().all(|id| !former.contains(id));
+    Ok(is_replaced && unique::dependencies(record)?.is_empty())
 }
 
 /// The releases that have no sender, each with the taking before it.

@@ -59,7 +59,7 @@ fn refused_erasures_and_kept_claims_are_found_also_after_a_purge_and_a_restart()
 
     for expected in [20, 1] {
         let found = finds(&site, &["claim-of-erased", "erasure-refused"]);
-        let holders = "erased aggregates still hold unique values, including `_purged/script`";
+        let holders = "erased aggregates still hold claims, including `_purged/script`";
         assert_eq!(found[0]["detail"], holders);
         let refused = found[1].to_string();
         let named = children

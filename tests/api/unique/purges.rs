@@ -7,8 +7,9 @@ use harness::erasure::{
     claim_hash, erase_and_start_purge, places, places_with_both, wait_for_only,
 };
 use harness::http::Request;
-use harness::unique::{USERS, deployment, holder};
+use harness::unique::{USERS, deployment, holder, set};
 use harness::wait;
+use serde_json::json;
 
 use super::{ok, serving, set_email, taken, without_unique};
 use crate::cases::Fixture;
@@ -82,6 +83,28 @@ fn a_value_is_taken_again_after_its_claim_is_gone() {
         ok(&site.node, &set_email(KEPT, ADDRESS));
         assert_kept(site);
     }
+}
+
+#[test]
+fn a_purge_removes_what_a_rejected_sign_up_has_claimed() {
+    let site = serving(USERS);
+    let sign_up = |id, email, handle| set(id, &json!({"email": email, "handles": [handle]}));
+    ok(&site.node, &sign_up(KEPT, "kept@x", "taken"));
+    // One person tries again under another id, and one gives up.
+    taken(&site.node, &sign_up("try-1", ADDRESS, "taken"), "handle");
+    ok(&site.node, &sign_up(GONE, ADDRESS, "free"));
+    taken(&site.node, &sign_up("try-2", "b@x", "taken"), "handle");
+    let hashes = [hash(), claim_hash("user/email", "b@x")];
+    let are_stored = || {
+        hashes
+            .each_ref()
+            .map(|it| !places(&site.setup.data_dir, it).is_empty())
+    };
+    assert_eq!(are_stored(), [true; 2]);
+    purge(&site, &[&format!("user/{GONE}")]);
+    assert_eq!(are_stored(), [false; 2]);
+    ok(&site.node, &set_email("try-2", "b@x"));
+    taken(&site.node, &set_email("rival", "b@x"), "email");
 }
 
 #[test]

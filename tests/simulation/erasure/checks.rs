@@ -140,7 +140,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// A record of a unique name is a void if it listed an erased profile. It is whole if it listed only others.
+    /// A record of a unique name is a void if it listed an erased profile. It is whole if it is the newest and
+    /// lists only others.
     fn claims_have_lost_only_the_erased(&self) {
         let profiles = self.erased.iter().filter(|it| unique::owns(it));
         let erased: BTreeSet<&str> = profiles.map(StreamName::id).collect();
@@ -148,8 +149,15 @@ impl<'a> Checker<'a> {
         for (record, original) in pairs.filter(|(_, original)| is_of_name(original)) {
             let listed = holders(original);
             let lists_erased = listed.iter().any(|id| erased.contains(id.as_str()));
+            let is_replaced = || {
+                let mut same = self
+                    .originals
+                    .iter()
+                    .filter(|it| it.stream == original.stream);
+                same.any(|it| it.first_position > original.first_position)
+            };
             let fits = match is_void(record) {
-                true => lists_erased || listed.is_empty(),
+                true => lists_erased || listed.is_empty() || is_replaced(),
                 false => !lists_erased && holders(record) == listed,
             };
             self.expect(fits, || {

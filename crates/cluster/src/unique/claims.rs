@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::unique::ClaimChange;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::request::{Answer, Failure, Precondition};
@@ -237,6 +238,18 @@ pub(super) async fn take(
             return Ok(Claimed::Granted(Some(position)));
         }
     }
+}
+
+/// Empties a claim that [`take`] has created for a command that is rejected after all, so that a purge removes it. Its
+/// aggregate may never exist, and then nobody can erase it.
+pub(super) async fn give_back(router: &Router, gain: &Gain) -> Result<(), Failure> {
+    router.require_format(erasure::FORMAT, "an empty claim")?;
+    let mut claim = Claim::read(router, &gain.value.claim).await?;
+    if claim.holders == [gain.holder.id()] {
+        claim.holders.clear();
+        claim.store(router, &gain.value.claim).await?;
+    }
+    Ok(())
 }
 
 pub(super) struct Registered {

@@ -225,7 +225,7 @@ fn of_erasures(leftovers: &Leftovers) -> Vec<Finding> {
         findings.push(finding::ERASURE_REFUSED.found(detail));
     }
     if let Some(names) = named(&leftovers.claim_holders) {
-        let detail = format!("erased aggregates still hold unique values, including {names}");
+        let detail = format!("erased aggregates still hold claims, including {names}");
         findings.push(finding::CLAIM_OF_ERASED.found(detail));
     }
     findings
