@@ -418,7 +418,14 @@ async fn news_from_before_its_copy_came_back_do_not_take_it_away() {
     reshaped(&members[0], &BTreeSet::from([1, 2])).await;
     let late = members[0].log_end();
     reshaped(&members[0], &BTreeSet::from([1, 2, 3])).await;
-    eventually("its copy", || back.has_replica().then_some(())).await;
+    // No change needs this member, so it may still have the copy that it began with.
+    eventually("the newest membership", || {
+        let metrics = back.raft.server_metrics();
+        let at = (*metrics.borrow_watched().membership_config.log_id())?;
+        let is_newest = at.index() == members[0].log_end().index;
+        (is_newest && back.has_replica()).then_some(())
+    })
+    .await;
     back.retire(Some(late));
     assert!(back.has_replica());
     back.retire(Some(members[0].log_end()));
