@@ -124,9 +124,7 @@ impl Forgetter<'_> {
             purge.records.push(mark(&record));
             held.extend((kind == Claim::TYPE).then(|| record.stream.clone()));
         }
-        purge
-            .holders
-            .extend(named.into_iter().map(StreamName::clone));
+        purge.holders.extend(named.into_iter().cloned());
         if has_findings {
             let current = current_duplicates(journal, shard).await?;
             if let Some(target) = current.iter().find(|it| self.targets.contains(it)) {

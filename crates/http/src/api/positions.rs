@@ -324,9 +324,11 @@ mod tests {
         let one = Checksum::of_fields(1_795_249_800_500_000, 7);
         assert_eq!(one, Checksum(148_212));
         assert_eq!(
-            Checksum::combine(&[one, Checksum(100_000)]),
-            Checksum(701_330)
+            Checksum::combine(&[one, Checksum(100_001)]),
+            Checksum(322_779)
         );
+        assert!(Checksum::combine(&[one, Checksum::PURGED]).matches(Checksum(322_779)));
+        assert!(!one.matches(Checksum(322_779)));
     }
 
     #[test]
