@@ -65,7 +65,7 @@ pub struct ClaimPurge {
     pub holders: Vec<StreamName>,
     /// The records that become voids.
     pub records: Vec<Mark>,
-    /// The positions at which the holders lost their values. Whoever took such a value over no longer points there.
+    /// The positions at which the holders lost their values. They are removed from the `lost_at` of later records.
     pub losses: Vec<Position>,
 }
 
