@@ -13,8 +13,6 @@ use harness::node::NodeSetup;
 use harness::standby::Site;
 use harness::{build, client, temp_dir, wait};
 
-use crate::upgrade::last_release;
-
 /// A module that takes the name of a sample.
 const ORDERS: &str = r#"export default { api: 3, aggregates: { order: {
   initial: { count: 0 },
@@ -22,7 +20,7 @@ const ORDERS: &str = r#"export default { api: 3, aggregates: { order: {
   events: { Added: { evolve: ({ count }) => ({ count: count + 1 }) } },
 } } };"#;
 
-fn deploy_orders(http: &mut Client) {
+pub(crate) fn deploy_orders(http: &mut Client) {
     let deploy =
         Request::new("PUT", "/v1/modules/orders").header("Content-Type", "text/javascript");
     client::expect_success(http, &deploy.body(ORDERS));
@@ -34,7 +32,7 @@ fn add_order(http: &mut Client, key: &str) {
 }
 
 /// A node's shard count, and whether it has the samples.
-fn facts(http: &mut Client) -> (u64, bool) {
+pub(crate) fn facts(http: &mut Client) -> (u64, bool) {
     let shards = client::get(http, "/v1/cluster")["shards"].as_u64();
     let types = client::get(http, "/v1/types").to_string();
     (shards.expect("a number"), types.contains("OpenAccount"))
@@ -105,73 +103,14 @@ fn a_standby_and_a_restore_take_the_facts_of_their_source() {
     }
 }
 
-#[test]
-fn a_cluster_of_the_last_release_that_names_nothing_rolls_and_grows_while_mixed() {
-    let Some(older) = last_release("the facts of the last release") else {
-        return;
-    };
-    let (older, newer) = (older.as_str(), build::binary());
-    let directory = temp_dir();
-    let mut cluster = Cluster::started_with(directory.path(), |it| it.inheriting().built_as(older));
-    cluster.store_at(1, &client::open("a"));
-    let assert_serves = |cluster: &Cluster, node| {
-        assert_eq!(facts(&mut cluster.client(node)), (8, true));
-        cluster.store_at(node, &client::deposit("a", 1));
-    };
-    let replace = |cluster: &mut Cluster, node, binary| {
-        cluster.restart_with(node, |it| it.built_as(binary));
-        cluster.wait_ready(node);
-        assert_serves(cluster, node);
-    };
-    replace(&mut cluster, 2, newer);
-    // Each newcomer knows only node 1, which runs the other release.
-    let id = cluster.start_newcomer(directory.path(), NodeSetup::inheriting);
-    cluster.admit(id);
-    assert_serves(&cluster, id);
-    for (node, binary) in [(id, older), (2, older), (1, newer)] {
-        replace(&mut cluster, node, binary);
-    }
-    let last = cluster.start_newcomer(directory.path(), |it| it.inheriting().built_as(older));
-    cluster.admit(last);
-    for node in 2..=last {
-        replace(&mut cluster, node, newer);
-    }
-}
-
-#[test]
-fn a_node_of_the_last_release_without_samples_stays_so_and_can_go_back() {
-    let Some(older) = last_release("a released node without samples") else {
-        return;
-    };
-    for had_samples_first in [false, true] {
-        let directory = temp_dir();
-        let setup = NodeSetup::new(directory.path()).inheriting();
-        let released = setup.clone().built_as(&older);
-        if had_samples_first {
-            released.start().stop();
-        }
-        let released = released.set("MODULES__SAMPLES", false);
-        let mut node = released.start();
-        if had_samples_first {
-            deploy_orders(&mut node.client());
-        }
-        node.stop();
-        for setup in [&setup, &setup, &released] {
-            let mut node = setup.start();
-            assert_eq!(facts(&mut node.client()), (8, false));
-            node.stop();
-        }
-    }
-}
-
 /// A policy file, and the token of an administrator.
-struct Policy {
+pub(crate) struct Policy {
     file: PathBuf,
     token: String,
 }
 
 impl Policy {
-    fn new(directory: &Path) -> Self {
+    pub(crate) fn new(directory: &Path) -> Self {
         let file = directory.join("policy.toml");
         fs::write(&file, "[roles.admin]\nallow = [\"*\"]\n").expect("a file can be written");
         let mut new = std::process::Command::new(build::binary());
@@ -183,18 +122,18 @@ impl Policy {
         Self { file, token }
     }
 
-    fn apply(&self, setup: NodeSetup) -> NodeSetup {
+    pub(crate) fn apply(&self, setup: NodeSetup) -> NodeSetup {
         setup.set("AUTH__POLICY_FILE", self.file.display())
     }
 
-    fn sign(&self, request: Request) -> Request {
+    pub(crate) fn sign(&self, request: Request) -> Request {
         request.header("Authorization", &format!("Bearer {}", self.token))
     }
 }
 
 /// Waits until a node says that it lacks a policy, and checks that it serves nothing. Until then it must show no
 /// account either.
-fn assert_closes(http: &mut Client) {
+pub(crate) fn assert_closes(http: &mut Client) {
     wait::until("a node lacks a policy", SOON, || {
         let history = http.try_send(&Request::get("/v1/aggregates/account/a/events"));
         let history = history.ok()?;
@@ -229,30 +168,6 @@ fn a_directory_that_has_served_under_a_policy_serves_without_one_only_if_that_is
     node.stop();
     let node = setup.set("AUTH__OPEN", true).start();
     assert_eq!(balance(&mut node.client(), "a"), 0);
-}
-
-#[test]
-fn the_audit_trail_shows_that_a_directory_of_the_last_release_had_a_policy() {
-    let Some(older) = last_release("the policy of the last release") else {
-        return;
-    };
-    let directory = temp_dir();
-    let (setup, policy) = (
-        NodeSetup::new(directory.path()),
-        Policy::new(directory.path()),
-    );
-    let mut node = policy.apply(setup.clone()).built_as(&older).start();
-    client::expect_success(&mut node.client(), &policy.sign(client::open("a")));
-    let pause = Request::new("POST", "/v1/effects/pause");
-    client::expect_success(&mut node.client(), &policy.sign(pause));
-    wait::until("the pause is audited", SOON, || {
-        let trail = node.send(&policy.sign(Request::get("/v1/audit")));
-        trail.text().contains("/v1/effects/pause").then_some(())
-    });
-    node.stop();
-
-    Ran::of(setup.subcommand(&["check-config", "--quiet"])).fails(2, "auth.open = true");
-    assert_closes(&mut setup.spawn().client());
 }
 
 #[test]

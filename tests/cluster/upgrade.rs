@@ -1,6 +1,7 @@
 //! This build beside the last release, whose binary `PHALANX_OLDER` names. `make upgrade` and `make test-full` set it.
 
 mod faults;
+mod inheritance;
 
 use std::path::Path;
 use std::time::Instant;
@@ -23,8 +24,8 @@ const MODULE: &str = r#"export default { api: 3, aggregates: { lamp: {
   events: { Switched: { evolve: ({ isOn }) => ({ isOn: !isOn }) } },
 } } };"#;
 
-/// `None` skips the test.
-pub(crate) fn last_release(test: &str) -> Option<String> {
+/// `None` skips the test. Private, because `make upgrade` and `tests/fast-tier.txt` select such tests by this module.
+fn last_release(test: &str) -> Option<String> {
     let binary = build::named_by("PHALANX_OLDER");
     if binary.is_none() {
         skipped(test, "needs the last release, which `make upgrade` builds");
