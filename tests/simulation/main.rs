@@ -38,7 +38,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SEEDS: u64 = 240;
 /// Seeds that once found a bug; see `tests/README.md`. Code changes alter what a seed does, so each
 /// bug also has its own test.
-const FAILED_ONCE: [u64; 14] = [
+const FAILED_ONCE: [u64; 15] = [
     11,
     50,
     86,
@@ -53,6 +53,7 @@ const FAILED_ONCE: [u64; 14] = [
     10_013_695,
     53,
     1_798_947_583,
+    2_614,
 ];
 /// The minimum average of acknowledged commands per run. About 300 is typical.
 const FLOOR_ON_AVERAGE: u64 = 100;

@@ -305,7 +305,10 @@ impl World {
     /// nodes, also during the repair.
     fn may_damage(&self, at: usize) -> bool {
         let node = self.nodes[at].id;
-        let whole = |other: &Node| other.is_up() && !self.damage_tracker.has(other.id);
+        // The tracker does not count a discarded replica, which may have been damaged again since.
+        let flipped = |other: &Node| (0..self.shards).any(|shard| other.has_flipped_bits(shard));
+        let whole =
+            |other: &Node| other.is_up() && !self.damage_tracker.has(other.id) && !flipped(other);
         let others_are_whole = self
             .nodes
             .iter()
