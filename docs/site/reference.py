@@ -15,10 +15,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 120
 METRIC = re.compile(r'((?:^///.*\n)*)^(?:pub\S* )?const (\w+): &str =\s+"(phalanx_\w+)";', re.MULTILINE)
-GLOBAL_OPTION = re.compile(r"^ +--(?:token-file <FILE>|ca <FILE>|in-drill) .*\n", re.MULTILINE)
 KEY_LINE = re.compile(r"(?m)^#?(\w+ = .*)")
-URL_OPTION = re.compile(r"^ +--url <URL> .*PHALANX_URL.*\n", re.MULTILINE)
-HELP_OPTION = re.compile(r"^ +-h, --help .*\n", re.MULTILINE)
+# An argument or option in a command's help, with the lines that continue it in the long form.
+HELP_ENTRY = re.compile(r"^ {2,6}(?:-\w, )?[-<[].*\n(?:\n? {10}.*\n)*", re.MULTILINE)
+HELP_LABEL = re.compile(r"^(?:Arguments|Options|Connecting to a node):\n|^Commands:\n(?: .*\n)*", re.MULTILINE)
+USUAL_EXIT_CODES = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments."
 # The sections of the page of metrics, and the source folders of each.
 AREAS = {
     "Commands and aggregates": ("actors/",),
@@ -83,31 +84,59 @@ def settings() -> Iterator[str]:
         yield from (f"`{line}`" for line in lines)
 
 
-def command(binary: Path, words: list[str]) -> Iterator[str]:
-    """The help of a command, and of all below it. The help would show the values of environment variables."""
+def help_of(binary: Path, words: list[str]) -> tuple[str, str]:
+    """A command's summary, and the rest of its help. The help would show the values of environment variables."""
     text = subprocess.check_output([*words, "--help"], executable=binary, env={}, encoding="utf-8")
-    about, _, usage = re.sub(r"(?m) +$", "", text).partition("\n\n")
-    if len(words) > 2:
-        usage = URL_OPTION.sub("", usage)
-    if len(words) > 1:
-        usage = HELP_OPTION.sub("", GLOBAL_OPTION.sub("", usage))
-        usage = re.sub(r"\n(?:Options|Connecting to a node):\n(?=\n|\Z)", "", usage)
-    yield f"{'#' * max(2, len(words))} `{' '.join(words)}`"
-    yield markdown(about.removesuffix(".")) + "."
-    yield f"```help\n{usage}```"
-    listed = usage.partition("\nCommands:\n")[2].partition("\n\n")[0]
-    for name in re.findall(r"(?m)^  (\S+)", listed):
-        if name != "help":
-            yield from command(binary, [*words, name])
+    about, _, rest = re.sub(r"(?m) +$", "", text).partition("\n\n")
+    return markdown(about.removesuffix(".")) + ".", rest
+
+
+def subcommands(help_text: str) -> list[str]:
+    listed = help_text.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    return [name for name in re.findall(r"(?m)^  (\S+)", listed) if name != "help"]
+
+
+def entries(help_text: str) -> dict[str, str]:
+    """The description of each argument and option."""
+    pairs = (re.split(r"\s{2,}", entry.strip(), maxsplit=1) for entry in HELP_ENTRY.findall(help_text))
+    return {name: re.sub(r"\n\s+", "\n", description) for name, description in pairs}
+
+
+def command(binary: Path, words: list[str], inherited: set[str], described: dict[str, str]) -> Iterator[str]:
+    """A command and its subcommands. An entry that its family has `described` appears only in the usage line."""
+    about, text = help_of(binary, words)
+    usage, _, body = text.removeprefix("Usage: ").partition("\n")
+    own = {name: meaning for name, meaning in entries(body).items() if name not in inherited}
+    known = [name for name in own if name in ("--url <URL>", "--json") or described.get(name) == own[name]]
+    new = {name: meaning for name, meaning in own.items() if name not in known}
+    described.update(new)
+    options = [f" [{name}]" for name in known if name.startswith("-") and name not in usage]
+    if any(name.startswith("-") for name in new):
+        options.append(" [OPTIONS]")
+    width = max(map(len, new), default=0)
+    lines = [usage.replace(" [OPTIONS]", "".join(options))]
+    lines += (f"  {name:{width}}  {meaning}".replace("\n", "\n" + " " * (width + 4)) for name, meaning in new.items())
+    notes = HELP_ENTRY.sub("", HELP_LABEL.sub("", body)).replace(USUAL_EXIT_CODES, "").strip()
+    yield f"{'#' * len(words)} `{' '.join(words)}`"
+    yield about
+    if (block := "\n".join([*lines, "", notes]).strip()) != " ".join(words):
+        yield f"```help\n{block}\n```"
+    for name in subcommands(text):
+        yield from command(binary, [*words, name], inherited | set(own), described)
 
 
 def commands(binary: Path) -> Iterator[str]:
+    about, text = help_of(binary, ["phalanx"])
     yield "# Commands"
     yield (
-        "This page has what `--help` prints for each command. All of them take `--token-file`, `--ca` and `--in-drill`, "
-        "and a subcommand that asks a node takes its parent's `--url`."
+        "This page has what `--help` prints, without its repetitions. A subcommand also takes its parent's options, "
+        "and what several subcommands share is described at the first. `--url` is the HTTP address of a node, by "
+        "default `PHALANX_URL` or else `http://127.0.0.1:8080`, and `--json` prints the result as JSON. Unless a "
+        "command lists other exit codes, 0 means done, 1 failed or refused, and 2 wrong arguments."
     )
-    yield from command(binary, ["phalanx"])
+    yield from ["## `phalanx`", about, f"```help\n{text}```"]
+    for name in subcommands(text):
+        yield from command(binary, ["phalanx", name], set(entries(text)), {})
 
 
 def declared_metrics(path: Path) -> Iterator[str]:
@@ -142,13 +171,15 @@ def metrics(scraped: str) -> Iterator[str]:
 def problems(catalogue: str) -> Iterator[str]:
     yield "# Problem codes"
     yield (
-        "Every [error of the HTTP API](../http-api.md#errors) has one of these codes. `retryable` and `outcome` are "
-        "given as they usually are; those of the answer itself decide. A node serves this list at `/problems`."
+        "Every [error of the HTTP API](../http-api.md#errors) has one of these codes. Unless its entry says otherwise, "
+        "it is usually not `retryable`, and has the `outcome` `not_applied`; the answer itself decides. A node serves "
+        "this list at `/problems`."
     )
     for problem in sorted(json.loads(catalogue)["problems"], key=lambda problem: problem["status"]):
-        retryable = "retryable" if problem["retryable"] else "not retryable"
+        retryable = " Retryable." if problem["retryable"] else ""
+        outcome = "" if problem["outcome"] == "not_applied" else f" The outcome is `{problem['outcome']}`."
         yield f"## `{problem['code']}`"
-        yield f"**{problem['title']}.** Status {problem['status']}, {retryable}, outcome `{problem['outcome']}`."
+        yield f"**{problem['status']}: {problem['title']}.**{retryable}{outcome}"
         yield markdown(problem["cause"])
         yield markdown(problem["remedy"])
 
