@@ -18,7 +18,7 @@ TASKS = ("rows", "events", "worker", "send", "batch", "watch", "live")
 
 @fixture(500, "accounts", on=[RUST])
 def python(run: Run) -> None:
-    tools.install(".ci/clients")
+    tools.install("scripts/clients")
     open_bank(run)
     subscribe(run, "worker")
 
@@ -26,12 +26,12 @@ def python(run: Run) -> None:
 @fixture(500, "accounts", on=[RUST])
 def typescript(run: Run) -> None:
     python.prepare(run)
-    (run.directory / "node_modules").symlink_to(Path(tools.install(".ci/clients"), "npm/node_modules"))
+    (run.directory / "node_modules").symlink_to(Path(tools.install("scripts/clients"), "npm/node_modules"))
     shutil.copy(PROGRAMS / "client.mjs", run.directory)
 
 
 def perform(run: Run, language: str, task: str) -> None:
-    interpreter = f"{tools.install('.ci/clients')}/python/bin/python"
+    interpreter = f"{tools.install('scripts/clients')}/python/bin/python"
     programs = {"python": [interpreter, f"{PROGRAMS}/client.py"], "typescript": ["node", f"{run.directory}/client.mjs"]}
     command, pipe = [*programs[language], run.url, str(run.size)], subprocess.PIPE
     variables = {"PATH": os.environ["PATH"]}  # No proxy is named.

@@ -43,7 +43,7 @@ def install(script: str) -> str:
 @functools.cache
 def zod_module() -> str:
     """The TypeScript module of `make compare`, bundled with zod."""
-    install(".ci/sdk")
+    install("scripts/sdk")
     sdk = REPOSITORY / os.environ.get("SDK_TOOLS", f"{os.environ.get('CARGO_TARGET_DIR', 'target')}/tmp/sdk")
     command = [f"{sdk}/node_modules/.bin/esbuild", "bench/bank.ts", "--bundle", "--format=esm", "--minify"]
     return subprocess.check_output(command, cwd=sdk, text=True)

@@ -9,7 +9,7 @@ ARG PGO=yes
 # The caches keep RocksDB from being compiled again after each change.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
-    config/build-dist .ci/train --bin phalanx && strip -o /phalanx target/dist/phalanx
+    config/build-dist scripts/train --bin phalanx && strip -o /phalanx target/dist/phalanx
 
 FROM debian:bookworm-slim
 # curl is for health checks.

@@ -1,7 +1,7 @@
 //! Replication on three real nodes: leaders are elected and spread, and acknowledged commands
 //! survive killing, freezing or wiping one node. Also covers TLS between members.
 //!
-//! `PHALANX_CLUSTER_KILLS=100 .ci/test --test cluster killed_leaders --
+//! `PHALANX_CLUSTER_KILLS=100 scripts/test --test cluster killed_leaders --
 //! --nocapture` makes a longer run by hand (default 6 kills).
 
 mod blocked_lane;

@@ -84,7 +84,7 @@ def wait_until_ready(url: str, path: str = "/readyz") -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--node", required=True, type=Path, help="the phalanx program")
-    parser.add_argument("--home", required=True, type=Path, help="the directory that `.ci/clients install` prints")
+    parser.add_argument("--home", required=True, type=Path, help="the directory that `scripts/clients install` prints")
     arguments = parser.parse_args()
     binary, home = arguments.node.resolve(), arguments.home.resolve()
 

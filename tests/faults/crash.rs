@@ -2,7 +2,7 @@
 //! and retry every command with its key until it is answered: nothing acknowledged is lost and
 //! nothing happens twice.
 //!
-//! `PHALANX_KILLS=2000 .ci/test --test faults crash:: -- --nocapture`
+//! `PHALANX_KILLS=2000 scripts/test --test faults crash:: -- --nocapture`
 //! makes a longer run by hand (default 300, half of them at random moments and half at failpoints);
 //! `PHALANX_SEED` repeats the choices of a run. Without the feature `failpoints` all kills are
 //! random ones.

@@ -8,7 +8,7 @@
 //! traffic fails.
 //!
 //! Needs root, `ip`, `nft`, `nsenter` and `setpriv` (Debian: iproute2, nftables, util-linux) and says
-//! `SKIPPED` otherwise. `PHALANX_FAILOVERS=100 .ci/test --test faults failovers -- --nocapture`
+//! `SKIPPED` otherwise. `PHALANX_FAILOVERS=100 scripts/test --test faults failovers -- --nocapture`
 //! measures failover over more faults (default 10).
 
 mod clock;

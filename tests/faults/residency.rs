@@ -1,7 +1,7 @@
 //! More aggregates than fit into memory: the number of resident ones and the memory of the process
 //! stay bounded, and every aggregate can still be read, rightly.
 //!
-//! `PHALANX_AGGREGATES=1000000 PHALANX_RESIDENT=100000 .ci/test
+//! `PHALANX_AGGREGATES=1000000 PHALANX_RESIDENT=100000 scripts/test
 //! --test faults residency:: -- --nocapture` makes the large run by hand (default 20,000 with 1,000
 //! resident).
 

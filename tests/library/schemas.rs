@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use crate::schemas::compat::Change;
 
-const HOW: &str = "PHALANX_WRITE_SCHEMAS=compatible .ci/test --test library schemas::";
+const HOW: &str = "PHALANX_WRITE_SCHEMAS=compatible scripts/test --test library schemas::";
 
 fn directory() -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/schemas"))

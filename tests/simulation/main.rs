@@ -395,7 +395,7 @@ fn no_seed_breaks_a_promise() {
 
 fn replay(seed: u64) -> String {
     format!(
-        "PHALANX_SEED={seed} PHALANX_TRACE=1 .ci/test --test simulation one_seed -- --exact \
+        "PHALANX_SEED={seed} PHALANX_TRACE=1 scripts/test --test simulation one_seed -- --exact \
          --nocapture"
     )
 }

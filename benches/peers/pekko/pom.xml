@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The libraries of the Apache Pekko contestant. .ci/pekko fetches them and compiles it. -->
+<!-- The libraries of the Apache Pekko contestant. scripts/pekko fetches them and compiles it. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>phalanx</groupId>

@@ -55,16 +55,16 @@ pub(crate) struct Args {
     /// Seconds of load that Pekko's JIT compiler gets after each start.
     #[arg(long, default_value_t = 120)]
     jit_seconds: u32,
-    /// Where `.ci/pekko` has built the Pekko contestant.
+    /// Where `scripts/pekko` has built the Pekko contestant.
     #[arg(long, default_value = "target/pekko")]
     pekko: PathBuf,
-    /// Where `.ci/restate install` has put the Restate contestant.
+    /// Where `scripts/restate install` has put the Restate contestant.
     #[arg(long, default_value = "target/restate")]
     restate: PathBuf,
-    /// Where `.ci/fastify` has put the Fastify contestant.
+    /// Where `scripts/fastify` has put the Fastify contestant.
     #[arg(long, default_value = "target/fastify")]
     fastify: PathBuf,
-    /// Where `.ci/sdk install` has put the TypeScript module, with its packages.
+    /// Where `scripts/sdk install` has put the TypeScript module, with its packages.
     #[arg(long, default_value = "target/tmp/sdk")]
     sdk: PathBuf,
     /// Accounts.

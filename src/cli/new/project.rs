@@ -23,7 +23,7 @@ const TEMPLATE: [(&str, &str); 18] = [
     ("build.rs", include_str!("template/build.rs.in")),
     ("node.toml", include_str!("template/node.toml.in")),
     ("policy.toml", include_str!("template/policy.toml.in")),
-    (SETUP_SCRIPT, include_str!("../../../config/setup-rocksdb")),
+    (SETUP_SCRIPT, include_str!("../../../scripts/setup-rocksdb")),
     ("src/app.rs", include_str!("template/src/app.rs.in")),
     ("src/lib.rs", include_str!("template/src/lib.rs.in")),
     ("src/main.rs", include_str!("template/src/main.rs.in")),

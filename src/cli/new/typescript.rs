@@ -28,8 +28,8 @@ const TEMPLATE: [(&str, &str); 8] = [
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SdkError {
     #[error(
-        "{SDK_FILE} was not found next to this program. Pass it with --sdk FILE. To build it, run `.ci/npm \
-         target/packages` in a Phalanx checkout"
+        "{SDK_FILE} was not found next to this program. Pass it with --sdk FILE. To build it, \
+         run `make sdk` in a Phalanx checkout, which writes it to target/packages"
     )]
     Missing,
     #[error("failed to read the SDK {}: {source}", path.display())]

@@ -1,5 +1,5 @@
 //! Measurements, for an optimised build on a quiet machine:
-//! `.ci/test --test api outbox::measurements -- --ignored --test-threads 1`.
+//! `scripts/test --test api outbox::measurements -- --ignored --test-threads 1`.
 
 use std::collections::HashMap;
 use std::process::{Child, Command, Stdio};

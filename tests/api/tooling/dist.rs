@@ -1,4 +1,4 @@
-//! The profile-guided build: `build-dist` on a project of a few lines, and `.ci/train` on the node.
+//! The profile-guided build: `build-dist` on a project of a few lines, and `scripts/train` on the node.
 
 use std::fs;
 use std::path::PathBuf;
@@ -182,7 +182,7 @@ fn without_a_matching_llvm_profdata_only_pgo_no_builds() {
 #[test]
 fn the_training_runs_on_the_stock_node_and_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let mut train = Command::new(source(".ci/train"));
+    let mut train = Command::new(source("scripts/train"));
     train.arg(binary()).arg("3").env("TMPDIR", directory.path());
     // The caller's settings must not reach the nodes.
     train.env("PHALANX__CLUSTER__SHARDS", "5000");

@@ -1,4 +1,4 @@
-//! The SDK's own tests, the launcher of the npm package, and what `.ci/npm` refuses. The acceptance test in
+//! The SDK's own tests, the launcher of the npm package, and what `scripts/npm` refuses. The acceptance test in
 //! `tests/cluster/modules` installs the packages of a real node.
 
 use std::fs;
@@ -10,9 +10,9 @@ use harness::{skipped, temp_dir};
 
 use super::{source, write_script};
 
-/// A script of `.ci`.
+/// One of the checkout's `scripts`.
 pub(crate) fn script(name: &str) -> Command {
-    let mut command = Command::new(source(".ci").join(name));
+    let mut command = Command::new(source("scripts").join(name));
     command.env(
         "SDK_TOOLS",
         Path::new(env!("CARGO_TARGET_TMPDIR")).join("sdk"),

@@ -1,4 +1,4 @@
-//! A prebuilt RocksDB: `setup-rocksdb`, the build scripts, and its use by `phalanx new` and `.ci/dist`.
+//! A prebuilt RocksDB: `setup-rocksdb`, the build scripts, and its use by `phalanx new` and `scripts/dist`.
 //!
 //! The real cargo and linker build a project of a few lines. The installer is a script, and the library has one function.
 
@@ -120,7 +120,7 @@ impl Machine {
     }
 
     fn setup_with(&self, variables: &[(&str, &Path)]) -> Ran {
-        let mut command = self.command("checkout", source("config/setup-rocksdb"));
+        let mut command = self.command("checkout", source("scripts/setup-rocksdb"));
         command.envs(variables.iter().copied());
         Ran::of(command)
     }
@@ -175,7 +175,7 @@ fn plain_cargo_builds_a_program_that_needs_no_environment_and_is_not_packed() {
 
     let program = machine.path("checkout/target/debug/phalanx");
     run(Command::new(&program).env_clear());
-    let mut dist = Command::new(source(".ci/dist"));
+    let mut dist = Command::new(source("scripts/dist"));
     dist.arg(&program).arg(machine.path("packages"));
     Ran::of(dist).fails(1, "needs a shared RocksDB");
 }

@@ -14,12 +14,15 @@ const TESTS: &str = "commands::a modules::commands::b reads::c views::one views:
 fn split(list: &str, part: &str, suite: &str) -> Ran {
     let directory = temp_dir();
     let root = directory.path();
-    run(Command::new("cp").arg("-R").arg(source(".ci")).arg(root));
+    run(Command::new("cp")
+        .arg("-R")
+        .arg(source("scripts"))
+        .arg(root));
     write(&root.join("tests/short-tier.txt"), list);
     let binary = root.join(format!("{suite}-0123abcd"));
     let script = format!(r#"[ "$1" = --list ] && printf '%s: test\n' {TESTS} || echo "$*""#);
     write_script(&binary, &script);
-    let mut runner = Command::new(root.join(".ci/test-tier"));
+    let mut runner = Command::new(root.join("scripts/test-tier"));
     runner.arg(part).arg(binary).args(["--skip", "slow"]);
     Ran::of(runner)
 }

@@ -104,7 +104,7 @@ impl Machine {
 
 /// Leaves the tarballs in `packages`.
 fn install_server(machine: &Machine) {
-    let mut pack = Command::new(repository().join(".ci/npm"));
+    let mut pack = Command::new(repository().join("scripts/npm"));
     pack.arg("--allow-shared-rocksdb")
         .arg(machine.home.join("packages"));
     pack.arg(harness::node::binary());

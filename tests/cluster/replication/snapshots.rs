@@ -1,6 +1,6 @@
 //! Every replica keeps snapshots: a new leader replays little, and so do past states.
 //!
-//! `.ci/test --test cluster a_million_events -- --ignored --nocapture` measures both on a long stream.
+//! `scripts/test --test cluster a_million_events -- --ignored --nocapture` measures both on a long stream.
 
 use std::fs;
 use std::process::Command;

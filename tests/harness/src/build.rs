@@ -25,7 +25,7 @@ pub fn binary() -> &'static str {
     static PATH: OnceLock<String> = OnceLock::new();
     PATH.get_or_init(|| {
         named_by("PHALANX_BINARY")
-            .expect("set PHALANX_BINARY to the node under test, or let .ci/test build one")
+            .expect("set PHALANX_BINARY to the node under test, or let scripts/test build one")
     })
 }
 

@@ -11,7 +11,7 @@ use crate::{cache_dir, repository, skipped, temp_dir};
 /// Lets the files in `directory` import the SDK and zod, and gives them esbuild. `None` skips the test.
 pub fn link_packages(test: &str, directory: &Path) -> Option<()> {
     let tools = cache_dir().join("sdk");
-    let mut install = Command::new(repository().join(".ci/sdk"));
+    let mut install = Command::new(repository().join("scripts/sdk"));
     if let Err(error) = try_run(install.arg("install").env("SDK_TOOLS", &tools)) {
         skipped(test, &error.to_string());
         return None;

@@ -189,14 +189,14 @@ impl Contestant {
                 unless(all, "PostgreSQL")
             }
             Self::Pekko | Self::Pekko3 if !pekko_is_built(&args.pekko) => Some(format!(
-                "Pekko is not built in {}: install Maven and a JDK, and run `.ci/pekko`",
+                "Pekko is not built in {}: install Maven and a JDK, and run `scripts/pekko`",
                 args.pekko.display()
             )),
             Self::Fastify | Self::Fastify3
                 if !args.fastify.join("node_modules/fastify").is_dir() =>
             {
                 Some(format!(
-                    "Fastify is not installed in {}: install Node.js, and run `.ci/fastify`",
+                    "Fastify is not installed in {}: install Node.js, and run `scripts/fastify`",
                     args.fastify.display()
                 ))
             }
@@ -205,7 +205,7 @@ impl Contestant {
             }
             Self::Restate => (!restate_is_installed(&args.restate)).then(|| {
                 let place = args.restate.display();
-                format!("Restate is not installed in {place}: run `.ci/restate install`")
+                format!("Restate is not installed in {place}: run `scripts/restate install`")
             }),
             Self::Redis => unless(find_program("redis-server", &[]).is_some(), "Redis"),
             Self::Etcd3 => unless(find_program(ETCD, &[]).is_some(), "etcd"),

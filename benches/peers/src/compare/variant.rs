@@ -175,7 +175,7 @@ impl Variant {
         if self.features.typescript.is_some() && !args.sdk.join("node_modules/zod").is_dir() {
             let place = args.sdk.display();
             return Some(format!(
-                "the SDK is not installed in {place}: install Node.js, and run `.ci/sdk install`"
+                "the SDK is not installed in {place}: install Node.js, and run `scripts/sdk install`"
             ));
         }
         let database = self.features.postgres.then_some(Contestant::Postgres);

@@ -1,5 +1,5 @@
 // Compiles `module.ts` without its expectations of errors, and checks that each error says what its comment does.
-// `.ci/sdk check` starts this with the path of `tsc`.
+// `scripts/sdk check` starts this with the path of `tsc`.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";

@@ -1,4 +1,4 @@
-// Compile-only tests of what `defineModule` finds. `.ci/sdk check` looks for each comment in its error's text.
+// Compile-only tests of what `defineModule` finds. `scripts/sdk check` looks for each comment in its error's text.
 
 import { defineAggregate, defineModule, defineTransaction, type Aggregate, type Send } from "phalanx-sdk";
 import { z } from "zod";

@@ -1,4 +1,4 @@
-// Runs `STORY` in the test kit's `world` and on a node, comparing them after each step. Started by `.ci/sdk parity`.
+// Runs `STORY` in the test kit's `world` and on a node, comparing them after each step. Started by `scripts/sdk parity`.
 
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";

@@ -1,5 +1,5 @@
 // Plants slips in generated modules, and expects the same outcomes in the test kit, in `phalanx dev` and on a production
-// node. Started by `.ci/sdk parity`.
+// node. Started by `scripts/sdk parity`.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";

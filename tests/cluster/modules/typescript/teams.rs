@@ -8,7 +8,7 @@ use harness::{ports, repository, skipped, temp_dir, tools};
 
 use super::{Machine, install_server, program};
 
-/// The exit code of `.ci/clients` when it cannot get its tools.
+/// The exit code of `scripts/clients` when it cannot get its tools.
 const NO_TOOLS: i32 = 3;
 
 fn play(scenario: &str) {
@@ -18,7 +18,7 @@ fn play(scenario: &str) {
     else {
         return skipped(&test, "no node, npm or chromium");
     };
-    let mut clients = Command::new(repository().join(".ci/clients"));
+    let mut clients = Command::new(repository().join("scripts/clients"));
     let clients = clients.arg("install").output().unwrap();
     let complaints = String::from_utf8_lossy(&clients.stderr).replace('\n', " ");
     if clients.status.code() == Some(NO_TOOLS) {

@@ -16,7 +16,7 @@ use crate::compare::{Args, CompareError};
 /// JVM options: the garbage collector with the best throughput, and a fixed-size heap, so that it never has to grow.
 const JVM: [&str; 3] = ["-XX:+UseParallelGC", "-Xms1g", "-Xmx1g"];
 
-/// Whether `.ci/pekko` has finished in this directory.
+/// Whether `scripts/pekko` has finished in this directory.
 pub(in crate::compare) fn is_built(directory: &Path) -> bool {
     directory.join("classes/application.conf").is_file()
 }

@@ -60,7 +60,7 @@ pub(super) async fn start(
     Ok(())
 }
 
-/// Starts the database, its standbys, and the Fastify server that `.ci/fastify` has installed in `project`.
+/// Starts the database, its standbys, and the Fastify server that `scripts/fastify` has installed in `project`.
 pub(super) async fn start_fastify(
     project: &Path,
     path: &Path,

@@ -17,7 +17,7 @@ use crate::compare::{Args, CompareError};
 const SERVER: &str = "restate-server";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Whether `.ci/restate install` has finished in this directory.
+/// Whether `scripts/restate install` has finished in this directory.
 pub(in crate::compare) fn is_installed(directory: &Path) -> bool {
     directory.join(SERVER).is_file()
 }
