@@ -15,6 +15,8 @@
 //!
 //! Invariant: results go to standard output and messages to standard error; a broken pipe is not an error.
 
+#[allow(dead_code, reason = "not every command uses it yet")]
+mod ask;
 mod backup;
 mod bench;
 mod build_info;
@@ -33,7 +35,6 @@ mod parked;
 mod progress;
 mod projections;
 mod recover;
-mod refusal;
 mod serve;
 mod settings;
 mod standby;
@@ -50,6 +51,7 @@ use phalanx_base::settings::Settings;
 use phalanx_base::util::privacy;
 use phalanx_engine::Host;
 
+use self::ask::refusal;
 use self::client::ClientOptions;
 use crate::node::NodeBuilder;
 

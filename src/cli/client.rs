@@ -11,8 +11,8 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Request;
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LINK};
+use http::{Method, Request};
 use http_body_util::{BodyExt as _, Full};
 use tokio::time::timeout;
 use tokio_rustls::rustls;
@@ -108,12 +108,12 @@ pub(crate) fn get_with(
     headers: &[(&str, &str)],
     time_limit: Duration,
 ) -> Result<Vec<u8>, RequestError> {
-    Ok(ask(url, &format!("GET {path}"), headers, None, time_limit)?.body)
+    Ok(send(url, Method::GET, path, headers, None, time_limit)?.body)
 }
 
 /// Like [`get`], but also returns the headers.
 pub(crate) fn get_page(url: &str, path: &str, time_limit: Duration) -> Result<Page, RequestError> {
-    ask(url, &format!("GET {path}"), &[], None, time_limit)
+    send(url, Method::GET, path, &[], None, time_limit)
 }
 
 /// Like [`get`], for `POST` with a JSON body.
@@ -134,11 +134,12 @@ pub(crate) fn post_with(
     json: &str,
     time_limit: Duration,
 ) -> Result<Vec<u8>, RequestError> {
-    Ok(ask(
+    Ok(send(
         url,
-        &format!("POST {path}"),
+        Method::POST,
+        path,
         headers,
-        Some(json),
+        Some(json.to_owned()),
         time_limit,
     )?
     .body)
@@ -162,25 +163,35 @@ pub(crate) fn put_with(
     body: &str,
     time_limit: Duration,
 ) -> Result<Vec<u8>, RequestError> {
-    Ok(ask(url, &format!("PUT {path}"), headers, Some(body), time_limit)?.body)
+    Ok(send(
+        url,
+        Method::PUT,
+        path,
+        headers,
+        Some(body.to_owned()),
+        time_limit,
+    )?
+    .body)
 }
 
 /// Like [`get`], for `DELETE`.
 pub(crate) fn delete(url: &str, path: &str, time_limit: Duration) -> Result<Vec<u8>, RequestError> {
-    Ok(ask(url, &format!("DELETE {path}"), &[], None, time_limit)?.body)
+    Ok(send(url, Method::DELETE, path, &[], None, time_limit)?.body)
 }
 
-fn ask(
+/// Sends a request. `headers` may override the token and the content type. `time_limit` applies separately to the wait
+/// for the response headers and to each chunk of the body.
+pub(crate) fn send(
     url: &str,
-    line: &str,
+    method: Method,
+    path: &str,
     headers: &[(&str, &str)],
-    json: Option<&str>,
+    body: Option<String>,
     time_limit: Duration,
 ) -> Result<Page, RequestError> {
     let base = base(url).ok_or_else(|| RequestError::Url {
         url: url.to_owned(),
     })?;
-    let (method, path) = line.split_once(' ').unwrap_or((line, "/"));
     let mut request = Request::builder()
         .method(method)
         .uri(format!("{base}{path}"))
@@ -197,13 +208,13 @@ fn ask(
     {
         request = request.header(AUTHORIZATION, value);
     }
-    if let Some(json) = json {
+    if let Some(body) = &body {
         if !headers.iter().any(|(name, _)| CONTENT_TYPE == *name) {
             request = request.header(CONTENT_TYPE, "application/json");
         }
-        request = request.header(CONTENT_LENGTH, json.len());
+        request = request.header(CONTENT_LENGTH, body.len());
     }
-    let request = request.body(Full::from(json.unwrap_or_default().to_owned()));
+    let request = request.body(Full::from(body.unwrap_or_default()));
     let request = request.map_err(|error| failed(url, ErrorKind::InvalidInput, error))?;
     let run = || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();

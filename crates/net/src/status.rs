@@ -152,8 +152,6 @@ pub struct MemberView {
     #[serde(default)]
     pub disk_full: bool,
     /// The member's `node.zone`, or null until the member has announced it.
-    // Always sent, but optional in the published OpenAPI document.
-    #[schemars(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
 

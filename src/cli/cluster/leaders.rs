@@ -6,19 +6,13 @@
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Args;
 use phalanx_net::NodeId;
 use phalanx_net::status::{Drained, Moved, Undrained};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::super::{output, refusal};
-use crate::cli::client::{RequestError, delete, post};
-
-/// Long enough for a drain, which waits for slightly lagging replicas to catch up.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
+use crate::cli::ask::Connection;
 
 #[derive(Debug, Args)]
 pub(crate) struct Drain {
@@ -47,95 +41,45 @@ pub(crate) struct Transfer {
     connection: Connection,
 }
 
-#[derive(Debug, Args)]
-struct Connection {
-    #[arg(from_global)]
-    url: String,
-    /// Print the node's response as JSON
-    #[arg(long)]
-    json: bool,
-}
-
 impl Drain {
     pub(super) fn run(self) -> ExitCode {
-        let path = format!("/v1/nodes/{}/drain", self.node);
-        let response = post(&self.connection.url, &path, "", TRANSFER_TIMEOUT);
-        let url = &self.connection.url;
-        self.connection
-            .end(response, |drained: &Drained| describe_drain(drained, url))
+        let node = self.connection.node();
+        let answer = node.post::<Drained>(&format!("/v1/nodes/{}/drain", self.node), "");
+        node.finish(answer.map(|drained| {
+            let (text, is_done) = describe_drain(&drained, node.url);
+            drained.report(text).exit_if(!is_done, 1)
+        }))
     }
 }
 
 impl Undrain {
     pub(super) fn run(self) -> ExitCode {
-        let path = format!("/v1/nodes/{}/drain", self.node);
-        let response = delete(&self.connection.url, &path, TRANSFER_TIMEOUT);
-        self.connection.end(response, |back: &Undrained| {
-            let node = back.node;
-            let words = if back.was_draining {
-                format!("node {node} may lead again and will get its share of shards shortly\n")
+        let (node, id) = (self.connection.node(), self.node);
+        let answer = node.delete::<Undrained>(&format!("/v1/nodes/{id}/drain"));
+        node.finish(answer.map(|back| {
+            let text = if back.was_draining {
+                format!("node {id} may lead again and will get its share of shards shortly\n")
             } else {
-                format!("node {node} may lead; it was not draining\n")
+                format!("node {id} may lead; it was not draining\n")
             };
-            (words, !back.draining)
-        })
+            back.report(text).exit_if(back.draining, 1)
+        }))
     }
 }
 
 impl Transfer {
     pub(super) fn run(self) -> ExitCode {
-        let path = format!("/v1/shards/{}/transfer", self.shard);
-        let body = json!({ "to": self.to }).to_string();
-        let response = post(&self.connection.url, &path, &body, TRANSFER_TIMEOUT);
-        self.connection.end(response, |moved: &Moved| {
-            let Moved {
-                shard,
-                from,
-                to,
-                term,
-            } = moved;
-            let words = if from == to {
+        let (node, shard) = (self.connection.node(), self.shard);
+        let path = format!("/v1/shards/{shard}/transfer");
+        let answer = node.post::<Moved>(&path, json!({ "to": self.to }));
+        node.finish(answer.map(|moved| {
+            let Moved { from, to, term, .. } = *moved;
+            moved.report(if from == to {
                 format!("node {to} leads shard {shard} already, in term {term}\n")
             } else {
                 format!("node {to} leads shard {shard} in term {term}; the previous leader was node {from}\n")
-            };
-            (words, true)
-        })
-    }
-}
-
-impl Connection {
-    /// Prints a node's response and returns the exit code. `render` returns the text to print and whether the
-    /// requested state was reached.
-    fn end<T: DeserializeOwned>(
-        &self,
-        response: Result<Vec<u8>, RequestError>,
-        render: impl Fn(&T) -> (String, bool),
-    ) -> ExitCode {
-        let answer = match response {
-            Ok(answer) => answer,
-            Err(error) => {
-                return refusal::show(&error, refusal::Subject::Node(&self.url), self.json);
-            }
-        };
-        let read = serde_json::from_slice(&answer)
-            .and_then(|value: Value| Ok((T::deserialize(&value)?, value)));
-        let (parsed, value) = match read {
-            Ok(read) => read,
-            Err(error) => {
-                let url = &self.url;
-                return output::failed(&format_args!(
-                    "failed to parse the response from {url}: {error}"
-                ));
-            }
-        };
-        let (words, is_done) = render(&parsed);
-        let printed = if self.json {
-            output::result(format!("{value:#}\n").as_bytes())
-        } else {
-            output::result(words.as_bytes())
-        };
-        if is_done { printed } else { ExitCode::FAILURE }
+            })
+        }))
     }
 }
 

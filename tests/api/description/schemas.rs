@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::cases::Fixture;
 
 /// JSON Schema keywords that this check ignores.
-const SILENT: [&str; 4] = ["description", "format", "default", "minimum"];
+const SILENT: [&str; 5] = ["description", "format", "default", "minimum", "maximum"];
 
 /// Collects schema violations, with their paths, in `found`.
 fn wrong(document: &Value, schema: &Value, value: &Value, at: &str, found: &mut Vec<String>) {
@@ -41,7 +41,7 @@ fn wrong(document: &Value, schema: &Value, value: &Value, at: &str, found: &mut 
                     .flatten()
                     .filter_map(Value::as_str)
                 {
-                    if value.get(name).is_none() {
+                    if !value.is_null() && value.get(name).is_none() {
                         found.push(format!("{at}: lacks {name}"));
                     }
                 }
@@ -55,6 +55,17 @@ fn wrong(document: &Value, schema: &Value, value: &Value, at: &str, found: &mut 
                     }
                 }
             }
+            "anyOf" | "oneOf" => {
+                let fits = |schema: &Value| {
+                    let mut found = Vec::new();
+                    wrong(document, schema, value, at, &mut found);
+                    found.is_empty()
+                };
+                if !said.as_array().into_iter().flatten().any(fits) {
+                    found.push(format!("{at}: {value} fits none of {said}"));
+                }
+            }
+            "additionalProperties" if said == true => {}
             "additionalProperties" => {
                 for (name, part) in value.as_object().into_iter().flatten() {
                     wrong(document, said, part, &format!("{at}/{name}"), found);

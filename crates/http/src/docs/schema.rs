@@ -5,6 +5,7 @@
 //! rewritten. Every nested object becomes a component too: client generators make a class of each,
 //! and handle recursion only between named classes.
 
+pub(super) mod portable;
 pub(super) mod simplify;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
-use schemars::transform::RecursiveTransform;
-use schemars::{Schema as Derived, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::api::Endpoint;
 use crate::docs::schema::Components;
-use crate::docs::schema::simplify::simplified;
+use crate::docs::schema::portable::portable;
 use crate::request::callers::{Callers, MAX_BYTES};
 use crate::response::code::Code;
 use crate::routes::Permission;
@@ -108,15 +107,10 @@ impl<'a> Renderer<'a> {
 
     /// Adds the named schemas that the rendered operations refer to.
     pub(super) fn add_schemas(mut self, components: &mut Components) {
-        let (requests, responses) = (
-            self.requests.take_definitions(false),
-            self.responses.take_definitions(false),
-        );
-        for (name, schema) in requests.into_iter().chain(responses) {
-            components.add(
-                &name,
-                portable(Derived::try_from(schema).unwrap_or_default()),
-            );
+        for generator in [&mut self.requests, &mut self.responses] {
+            for (name, schema) in generator.take_definitions(false) {
+                components.add(&name, portable(schema, generator.contract()));
+            }
         }
     }
 }
@@ -126,23 +120,9 @@ fn schema(generator: &mut SchemaGenerator, declared: &Schema) -> Value {
         Schema::Json(schema) => schema.clone(),
         Schema::Derived(derive) => match derive(generator) {
             named if named.get("$ref").is_some() => named.to_value(),
-            inline => portable(inline),
+            inline => portable(inline.to_value(), generator.contract()),
         },
     }
-}
-
-/// Reduces a derived schema to the subset that client generators understand, and removes Rust's number formats.
-fn portable(mut schema: Derived) -> Value {
-    let mut without_formats = RecursiveTransform(|schema: &mut Derived| {
-        if schema
-            .get("format")
-            .is_some_and(|format| format != "date-time")
-        {
-            schema.remove("format");
-        }
-    });
-    schemars::transform::Transform::transform(&mut without_formats, &mut schema);
-    simplified(schema.as_value(), &BTreeMap::new())
 }
 
 fn path_parameter(name: &str) -> Value {

@@ -5,10 +5,56 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
+use serde::Deserialize;
 use serde_json::Value;
 
-use super::output;
+use super::Node;
 use crate::cli::client::RequestError;
+use crate::cli::output;
+
+/// What a request is about, which determines the advice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Topic {
+    General,
+    Subscriptions,
+    Sources,
+    /// The projections of the member `node`, or else of the node that is asked.
+    Projections {
+        node: Option<u64>,
+    },
+}
+
+/// The fields of a problem response that commands read. One that the response lacks is empty.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Problem {
+    pub(crate) code: String,
+    pub(crate) status: u16,
+    pub(crate) title: String,
+    pub(crate) detail: String,
+    pub(crate) retryable: bool,
+    /// Which rule refused the request, for the codes that have several.
+    pub(crate) rejection: String,
+    /// The role that the request needs, and that no member has.
+    pub(crate) role: String,
+    outcome: String,
+    pointer: String,
+    justifications: Vec<Justification>,
+    views: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Justification {
+    name: String,
+    description: String,
+}
+
+impl Problem {
+    pub(super) fn of(error: &RequestError) -> Option<Self> {
+        Self::deserialize(problem(error)?).ok()
+    }
+}
 
 /// The request's target, which determines the advice.
 #[derive(Debug, Clone, Copy)]
@@ -25,19 +71,40 @@ pub(crate) enum Subject<'a> {
 
 /// Prints the error. Returns exit code 1, or 2 for an invalid URL, token or CA.
 pub(crate) fn show(error: &RequestError, subject: Subject<'_>, as_json: bool) -> ExitCode {
+    let (url, topic) = match subject {
+        Subject::Node(url) => (url, Topic::General),
+        Subject::Subscriptions(url) => (url, Topic::Subscriptions),
+        Subject::Sources(url) => (url, Topic::Sources),
+        Subject::Projections { url, node_flags } => {
+            let node = node_flags
+                .split_once(" --node ")
+                .and_then(|it| it.1.parse().ok());
+            (url, Topic::Projections { node })
+        }
+    };
+    print(
+        error,
+        &Node {
+            topic,
+            ..Node::new(url, as_json)
+        },
+    )
+}
+
+/// Prints the error. Returns exit code 1, or 2 for an invalid URL, token or CA.
+pub(super) fn print(error: &RequestError, node: &Node<'_>) -> ExitCode {
     if matches!(error, RequestError::Url { .. } | RequestError::Options(_)) {
         return output::unusable(error);
     }
-    // A response without problem details came from a proxy or another server.
-    match problem(error) {
-        Some(problem) if as_json => {
-            _ = output::result(format!("{problem:#}\n").as_bytes());
-            ExitCode::FAILURE
-        }
-        Some(problem) => match render_problem(&problem, subject) {
-            Some(words) => output::failed(&words),
-            None => output::failed(error),
-        },
+    if node.json
+        && let Some(problem) = problem(error)
+    {
+        _ = output::result(format!("{problem:#}\n").as_bytes());
+        return ExitCode::FAILURE;
+    }
+    // A response without a problem code came from a proxy or another server.
+    match Problem::of(error).filter(|it| !it.code.is_empty() && !it.title.is_empty()) {
+        Some(problem) => output::failed(&render_problem(&problem, node.url, node.topic)),
         None => output::failed(error),
     }
 }
@@ -56,65 +123,48 @@ pub(crate) fn is_retryable(error: &RequestError) -> bool {
 }
 
 /// Renders a problem as text.
-fn render_problem(problem: &Value, subject: Subject<'_>) -> Option<String> {
-    let code = problem["code"].as_str()?;
-    let title = problem["title"].as_str()?;
-    let detail = problem["detail"].as_str()?;
-    let mut words = format!("{title} ({code})\n  {detail}");
-    if let Some(pointer) = problem["pointer"].as_str().filter(|at| !at.is_empty()) {
+fn render_problem(problem: &Problem, url: &str, topic: Topic) -> String {
+    let mut words = format!("{} ({})\n  {}", problem.title, problem.code, problem.detail);
+    if !problem.pointer.is_empty() {
         // Writing to a string cannot fail.
-        write!(words, "\n  at {pointer} of the request").ok();
+        write!(words, "\n  at {} of the request", problem.pointer).ok();
     }
-    if problem["outcome"] == "unknown" {
+    if problem.outcome == "unknown" {
         words.push_str("\n  the request may have taken effect anyway");
     }
-    let rejection = problem["rejection"].as_str().unwrap_or_default();
-    let next = advice(code, rejection, subject) + &choices(problem);
+    let next = advice(&problem.code, &problem.rejection, url, topic);
     write!(words, "\nNext: {next}").ok();
-    Some(words)
+    for Justification { name, description } in &problem.justifications {
+        write!(words, "\n  {name:16}  {description}").ok();
+    }
+    if !problem.views.is_empty() {
+        let views = problem.views.join(", ");
+        write!(words, "\nRead models that serve this type: {views}").ok();
+    }
+    words
 }
 
-/// Lists the valid `--justification` values for the aggregate type, and the views that can be queried instead.
-fn choices(problem: &Value) -> String {
-    let mut text = String::new();
-    for declared in problem["justifications"].as_array().into_iter().flatten() {
-        let name = declared["name"].as_str().unwrap_or_default();
-        let description = declared["description"].as_str().unwrap_or_default();
-        // Writing to a string cannot fail.
-        write!(text, "\n  {name:16}  {description}").ok();
-    }
-    let views = problem["views"].as_array().into_iter().flatten();
-    let views: Vec<&str> = views.filter_map(Value::as_str).collect();
-    if !views.is_empty() {
-        let views = views.join(", ");
-        write!(text, "\nRead models that serve this type: {views}").ok();
-    }
-    text
-}
-
-fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
-    let (url, node_flags) = match subject {
-        Subject::Node(url) | Subject::Subscriptions(url) | Subject::Sources(url) => {
-            (url, format!("--url {url}"))
-        }
-        Subject::Projections { url, node_flags } => (url, node_flags.to_owned()),
+fn advice(code: &str, rejection: &str, url: &str, topic: Topic) -> String {
+    let node_flags = match topic {
+        Topic::Projections { node: Some(node) } => format!("--url {url} --node {node}"),
+        _ => format!("--url {url}"),
     };
     let status = format!("`phalanx cluster status --url {url}`");
     let projections = format!("`phalanx projections list {node_flags}`");
     match (code, rejection) {
         ("unknown-subscription" | "not-found" | "outcome-unknown", _)
-            if matches!(subject, Subject::Subscriptions(_)) =>
+            if topic == Topic::Subscriptions =>
         {
             format!(
                 "`phalanx subscriptions list {node_flags}` shows the subscriptions, and `phalanx \
                  subscriptions parked NAME {node_flags}` shows their parked messages."
             )
         }
-        ("not-found", _) if matches!(subject, Subject::Sources(_)) => format!(
+        ("not-found", _) if topic == Topic::Sources => format!(
             "`phalanx sources list {node_flags}` shows the sources, and `phalanx sources parked NAME \
              {node_flags}` shows their parked messages."
         ),
-        ("outcome-unknown", _) if matches!(subject, Subject::Sources(_)) => {
+        ("outcome-unknown", _) if topic == Topic::Sources => {
             format!("`phalanx sources list {node_flags}` shows the outcome; retrying is safe.")
         }
         ("source-conflict", _) => {
@@ -122,7 +172,7 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
              ones, or `resume --accept-gap` for those that the broker dropped before they were read."
                 .to_owned()
         }
-        ("outcome-unknown", _) if matches!(subject, Subject::Projections { .. }) => {
+        ("outcome-unknown", _) if matches!(topic, Topic::Projections { .. }) => {
             format!("{projections} shows the outcome.")
         }
         ("justification-required" | "justification-unknown", _) => {
@@ -224,6 +274,11 @@ mod tests {
 
     use super::*;
 
+    fn rendered(problem: Value) -> String {
+        let problem = Problem::deserialize(problem).unwrap();
+        render_problem(&problem, "http://n:1", Topic::General)
+    }
+
     #[test]
     fn a_refusal_is_told_by_title_detail_and_what_to_do() {
         let problem = json!({
@@ -237,7 +292,7 @@ mod tests {
             "trace_id": "0af7",
         });
         assert_eq!(
-            render_problem(&problem, Subject::Node("http://n:1")).unwrap(),
+            rendered(problem),
             "There is no such member of the cluster (unknown-node)\n  \
              there is no member 9; the members are 1 and 2\n  \
              at /to of the request\n\
@@ -251,16 +306,9 @@ mod tests {
             "title": "Something new", "detail": "it says", "code": "brand-new", "outcome": "unknown",
         });
         assert_eq!(
-            render_problem(&problem, Subject::Node("http://n:1")).unwrap(),
+            rendered(problem),
             "Something new (brand-new)\n  it says\n  the request may have taken effect anyway\n\
              Next: http://n:1/problems/brand-new says what this means."
-        );
-        assert_eq!(
-            render_problem(
-                &json!({"message": "from a proxy"}),
-                Subject::Node("http://n:1")
-            ),
-            None
         );
     }
 
@@ -273,7 +321,7 @@ mod tests {
             "justifications": [{"name": "operator", "description": "Somebody looks."}],
             "views": ["accounts", "account_totals"],
         });
-        let text = render_problem(&problem, Subject::Node("http://n:1")).unwrap();
+        let text = rendered(problem);
         assert!(text.contains("--justification NAME"), "{text}");
         assert!(
             text.contains("\n  operator          Somebody looks."),
@@ -284,14 +332,13 @@ mod tests {
 
     #[test]
     fn a_refusal_about_projections_names_the_command_that_helps() {
-        let next = |code| advice(code, "", Subject::Node("http://n:1"));
+        let next = |code| advice(code, "", "http://n:1", Topic::General);
         assert!(next("rebuild-running").contains("phalanx projections rebuild NAME --wait"));
         for code in ["not-found", "unknown-view"] {
             assert!(next(code).contains("phalanx projections list --url http://n:1"));
         }
-        let (url, node_flags) = ("http://n:1", "--url http://n:1 --node 3");
         for code in ["rebuild-running", "unknown-view", "outcome-unknown"] {
-            let next = advice(code, "", Subject::Projections { url, node_flags });
+            let next = advice(code, "", "http://n:1", Topic::Projections { node: Some(3) });
             assert!(next.contains("--url http://n:1 --node 3` "), "{next}");
             assert!(!next.contains("cluster status"), "{next}");
         }
@@ -308,7 +355,12 @@ mod tests {
         ];
         let mut seen = std::collections::BTreeSet::new();
         for rejection in rejections {
-            let next = advice("membership-refused", rejection, Subject::Node("http://n:1"));
+            let next = advice(
+                "membership-refused",
+                rejection,
+                "http://n:1",
+                Topic::General,
+            );
             assert!(!next.contains("/problems/"), "{rejection}: {next}");
             assert!(seen.insert(next), "{rejection}");
         }
