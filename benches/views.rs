@@ -16,8 +16,9 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::record::{Draft, Record, RecordHead, RecordTrailer};
 use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::projection::{Projection, ProjectionRegistry};
+use phalanx_actors::projection::Projection;
 use phalanx_actors::replay::ports::{BoxFuture, Streams, SystemClock};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_journal::{
     Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, MemoryDisk,
     Storage,

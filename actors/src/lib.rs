@@ -64,16 +64,15 @@
 #[cfg(panic = "abort")]
 compile_error!("a panic of one aggregate must not end the node: build with panic = \"unwind\"");
 
-mod api;
-#[doc(hidden)]
-pub mod format;
 #[doc(hidden)]
 pub mod modules;
 #[doc(hidden)]
-pub mod replay;
-#[doc(hidden)]
 pub mod runtime;
 pub mod testkit;
+
+use phalanx_core::api;
+#[doc(hidden)]
+pub use phalanx_core::{format, replay, views};
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
 pub use crate::api::metadata::Metadata;

@@ -204,28 +204,22 @@ impl<A: Aggregate> Given<A> {
     }
 
     fn context(&self) -> Context<'_> {
-        Context {
-            aggregate_id: &self.aggregate_id,
-            sequence_number: self.sequence_number,
-            now: self.now,
-            principal: self.principal.as_deref(),
-            occurred_at: self.occurred_at,
-            metadata: self.metadata.borrowed(),
-        }
+        Context::new(&self.aggregate_id, self.sequence_number, self.now).sent(
+            self.principal.as_deref(),
+            self.occurred_at,
+            self.metadata.borrowed(),
+        )
     }
 
     #[track_caller]
     fn decide(&mut self, command: A::Command, reactors: &[Reactor<A>]) -> Decided<A> {
         let (aggregate_id, principal) = (self.aggregate_id.clone(), self.principal.clone());
         let metadata = self.metadata.clone();
-        let context = Context {
-            aggregate_id: &aggregate_id,
-            sequence_number: self.sequence_number,
-            now: self.now,
-            principal: principal.as_deref(),
-            occurred_at: self.occurred_at,
-            metadata: metadata.borrowed(),
-        };
+        let context = Context::new(&aggregate_id, self.sequence_number, self.now).sent(
+            principal.as_deref(),
+            self.occurred_at,
+            metadata.borrowed(),
+        );
         let events = A::decide(&self.state, command, &context)?;
         let mut effects = Effects::<A>::new(&context);
         let before = self.state.clone();

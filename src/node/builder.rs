@@ -12,7 +12,7 @@ pub(super) mod task;
 use phalanx_actors::Aggregate;
 use phalanx_actors::effects::{Attempt, Call, CallError, Effects};
 use phalanx_actors::inbox::{Inbox, JsonInbox};
-use phalanx_actors::projection::{Projection, ProjectionError, ProjectionRegistry};
+use phalanx_actors::projection::{Projection, ProjectionError};
 use phalanx_actors::publication::Publication;
 use phalanx_actors::runtime::inboxes::InboxError;
 use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistry};
@@ -20,6 +20,7 @@ use phalanx_actors::runtime::types::{
     CallSetupError, RegistrationError, TransactionSetupError, TypeRegistry,
 };
 use phalanx_actors::transaction::Transaction;
+use phalanx_actors::views::ProjectionRegistry;
 
 use self::application::Application;
 pub(crate) use self::journal::journal_options;
@@ -367,7 +368,7 @@ impl NodeBuilder {
         if let Some(error) = self.refused_projection {
             return Err(error.into());
         }
-        self.projections.check(&self.types)?;
+        self.types.check_views(&self.projections)?;
         if let Some(error) = self.refused_publication {
             return Err(error.into());
         }

@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &str)] = &[
         "crates/base/src",
         "util cluster_facts claim_source timeline settings telemetry",
     ),
-    ("actors/src", "api+format+replay runtime+modules testkit"),
+    ("actors/src", "runtime+modules testkit"),
     ("crates/journal/src", "format disk write read purge open"),
     (
         "crates/net/src",
@@ -47,11 +47,6 @@ const LAYERS: &[(&str, &str)] = &[
 
 /// Remaining layering violations, as (importing module, imported module). Add none.
 const EXCEPTIONS: &[(&str, &str)] = &[
-    (
-        "actors/src/api/projection/registry",
-        "actors/src/runtime/types",
-    ),
-    ("actors/src/api/request", "actors/src/runtime/admission"),
     ("crates/http/src/api/app", "crates/http/src/docs/openapi"),
     (
         "crates/journal/src/disk/rocks",

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 use tokio::sync::watch;
 
 use super::revision::Revision;
-use crate::api::projection::DifferenceReporter;
+use crate::views::DifferenceReporter;
 
 type Load = Box<dyn FnOnce() -> Option<Arc<Revision>> + Send>;
 

@@ -27,11 +27,11 @@ use super::formers::Formers;
 use super::module::Module;
 use super::readers::view::{CodeSource, ViewCode};
 
-use crate::api::projection::{ProjectionDefinition, ProjectionRegistry};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::erasure;
 use crate::format::modules::revision_of;
 use crate::format::record::Record;
+use crate::views::{ProjectionDefinition, ProjectionRegistry};
 
 use crate::runtime::publications::PublicationRegistry;
 use crate::runtime::types::TypeRegistry;

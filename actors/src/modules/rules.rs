@@ -443,9 +443,9 @@ impl Rules for Scripted {
     }
 
     fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<DynEvent, Failure> {
-        let malformed = |mismatch: Mismatch| Failure {
-            pointer: Some(format!("{pointer}{}", mismatch.pointer)),
-            ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
+        let malformed = |mismatch: Mismatch| {
+            Failure::new(FailureKind::MalformedBody, mismatch.detail)
+                .at(format!("{pointer}{}", mismatch.pointer))
         };
         let value = read_object(data.get().as_bytes()).map_err(malformed)?;
         self.0.events.check(name, &value).map_err(malformed)?;

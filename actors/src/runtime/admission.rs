@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use crate::api::names::StreamName;
+use crate::api::request::Reservation;
 use crate::api::request::StateView;
 use crate::replay::rules::DynState;
 
@@ -180,7 +181,7 @@ impl Admission {
     ///
     /// # Errors
     /// When too many state bytes are in flight.
-    pub fn charge(self: &Arc<Self>, bytes: usize) -> Result<Option<Arc<Charge>>, Exhausted> {
+    pub fn charge(self: &Arc<Self>, bytes: usize) -> Result<Option<Reservation>, Exhausted> {
         if bytes <= SMALL_STATE_BYTES {
             return Ok(None);
         }
@@ -199,7 +200,7 @@ impl Admission {
 /// A reservation of node memory for a large state reply, released on drop. Unlike a [`Permit`], it is still held while
 /// the reply is queued on a connection.
 #[derive(Debug)]
-pub struct Charge {
+struct Charge {
     node: Arc<Admission>,
     bytes: usize,
 }

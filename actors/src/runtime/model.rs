@@ -28,7 +28,6 @@ pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
 use super::unique::{self, Claims, IdFilter};
 use crate::api::layout::Layout;
 use crate::api::names::{ShardId, StreamName};
-use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, Lasting};
 use crate::format::effects::{BOOKKEEPING_TYPE, PendingEffect, transactions};
 use crate::format::lasting::Refusal;
@@ -37,6 +36,7 @@ use crate::replay::determinism::StateDifferences;
 pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 use crate::replay::ports::BoxFuture;
 use crate::replay::unverified::Unverified;
+use crate::views::ProjectionRegistry;
 
 /// The limit on concurrent state comparisons. Each may read all of an aggregate's events, so too many would
 /// slow down commands. Requests over the limit keep their admission permits while they wait.

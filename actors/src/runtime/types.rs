@@ -35,6 +35,7 @@ use crate::api::aggregate::{Aggregate, Context, Justification};
 use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::UpcasterError;
 use crate::api::names::{ShardId, StreamName};
+use crate::api::projection::ProjectionError;
 use crate::api::request::{Failure, FailureKind};
 pub use crate::api::transaction::members::InvalidTransaction;
 use crate::format::effects::transactions::name_in;
@@ -49,6 +50,7 @@ use crate::replay::ports::{Journal, JournalError};
 use crate::replay::refresh::{SnapshotRefresh, Target};
 use crate::replay::rules::{Native, RuleError};
 use crate::replay::verify::StreamCheck;
+use crate::views::ProjectionRegistry;
 
 /// A type's description, derived from its code.
 #[derive(Debug, Clone)]
@@ -387,6 +389,39 @@ impl TypeRegistry {
     pub fn reads_in_engine(&self, record: &Record) -> bool {
         let known = self.erased(record.stream.aggregate_type());
         known.is_some_and(|it| it.reads_in_engine(record))
+    }
+
+    /// Checks that every subscribed event and every linked view exists, and that every view says what an erasure does.
+    ///
+    /// # Errors
+    /// A projection subscribes to an unregistered aggregate type or an unknown event, or ignores the erasures of a
+    /// type, or a link leads to no view with a key of its column's type.
+    pub fn check_views(&self, views: &ProjectionRegistry) -> Result<(), ProjectionError> {
+        for definition in views.iter() {
+            views.check_links(definition)?;
+            for (aggregate_type, handler) in &definition.handlers {
+                let unknown = |event: &str| ProjectionError::UnknownEvents {
+                    projection: definition.name,
+                    aggregate_type,
+                    event: event.to_owned(),
+                };
+                let known = self.get(aggregate_type).ok_or_else(|| unknown("*"))?;
+                for event in handler.only().into_iter().flatten() {
+                    if !known.events.iter().any(|known| known.name == *event) {
+                        return Err(unknown(event));
+                    }
+                }
+                if definition.ignores_erasures_of(aggregate_type)
+                    && self.is_erasable(aggregate_type)
+                {
+                    return Err(ProjectionError::IgnoresErasures {
+                        projection: definition.name,
+                        aggregate_type,
+                    });
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Whether the type has an `erase` function.

@@ -208,9 +208,8 @@ pub(crate) fn apply(
         _ => rules.unique_values(state, id).unwrap_or_default(),
     };
     let declared = rules.apply(state, decision, context);
-    let after = rules.unique_values(state, id).map_err(|error| Failure {
-        pointer: Some("/events".to_owned()),
-        ..internal(format!("failed to compute the unique values: {error}"))
+    let after = rules.unique_values(state, id).map_err(|error| {
+        internal(format!("failed to compute the unique values: {error}")).at("/events")
     })?;
     Ok((
         declared,

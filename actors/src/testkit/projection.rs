@@ -16,15 +16,13 @@ use crate::api::aggregate::Aggregate;
 use crate::api::evolution::schema_of;
 use crate::api::metadata::MetadataBuf;
 use crate::api::names::StreamName;
-use crate::api::projection::{
-    DecodedEvent, Halt, Key, Loaded, Projection, ProjectionDefinition, Row, Scan, Slice, Value,
-    Workspace,
-};
+use crate::api::projection::{Key, Projection, Row, Value};
 use crate::format::codec::CodecError;
 use crate::format::erasure;
 use crate::format::record::{
     CommandMetadata, Draft, FLAG_METADATA, Record, RecordHead, RecordTrailer,
 };
+use crate::views::{DecodedEvent, Halt, Loaded, ProjectionDefinition, Scan, Slice, Workspace};
 
 /// Starts a test of a projection without any events.
 ///

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use crate::support::*;
 use phalanx_actors::evolution::{Upcasters, first, schema_of};
 use phalanx_actors::format::record::{Draft, MIXED, Record, RecordHead, RecordView};
-use phalanx_actors::projection::{
-    Halt, Projection, ProjectionDefinition, Row, Subscriptions, Table, Workspace,
-};
+use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
 use phalanx_actors::replay::history::{Comparison, MAX_EVENTS_BETWEEN, parts};
 use phalanx_actors::request::{Answer, FailureKind};
 use phalanx_actors::runtime::model::At;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
+use phalanx_actors::views::{Halt, ProjectionDefinition, Workspace};
 use phalanx_actors::{Aggregate, Context};
 use releases::{Books, MiddleEvent, Never, new, old};
 use serde::Serialize;
@@ -328,7 +327,7 @@ async fn a_projection_sees_todays_events_and_those_of_one_split_together() {
     if let Some(Halt::Wants(rows)) = ran {
         workspace.insert(
             rows.into_iter()
-                .map(|(table, key)| phalanx_actors::projection::Loaded {
+                .map(|(table, key)| phalanx_actors::views::Loaded {
                     table,
                     key,
                     values: None,

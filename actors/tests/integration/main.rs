@@ -8,6 +8,7 @@
 
 mod booking;
 mod builds;
+mod columns;
 mod compare;
 mod cron;
 mod damage;

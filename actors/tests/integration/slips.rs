@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use phalanx_actors::evolution::first;
 use phalanx_actors::prelude::*;
-use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::fold::Folded;
 use phalanx_actors::request::{Answer, FailureKind};
+use phalanx_actors::views::ProjectionDefinition;
 use serde_json::json;
 
 use crate::support::{World, accepted, command, stream};

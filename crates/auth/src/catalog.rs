@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use phalanx_actors::projection::{ColumnKind, ProjectionDefinition, ProjectionRegistry};
+use phalanx_actors::projection::ColumnKind;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
+use phalanx_actors::views::{ProjectionDefinition, ProjectionRegistry};
 use phalanx_base::claim_source::ClaimSource;
 use serde_json::Value;
 

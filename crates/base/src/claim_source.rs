@@ -1,6 +1,7 @@
 //! The view from which a policy's `[claims.NAME]` reads a caller's claim, and the requirements on that view.
 
-use phalanx_actors::projection::{ColumnKind, ColumnType, ProjectionDefinition, Table};
+use phalanx_actors::projection::{ColumnKind, ColumnType, Table};
+use phalanx_actors::views::ProjectionDefinition;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of values in one claim, and of the patterns that one policy pattern may expand to.

@@ -11,7 +11,7 @@ import { RUNTIME } from "./version.js";
  * @typedef {{types: string[], isNullable: boolean}} Field
  */
 
-/** Must match `actors/src/api/projection/table.rs`. */
+/** Must match `crates/core/src/api/projection/table.rs`. */
 const RESERVED_COLUMNS = ["after", "cursor", "lag", "limit", "sort", "wait"];
 
 /**

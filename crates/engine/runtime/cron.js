@@ -1,4 +1,4 @@
-// Reads a cron expression, in the dialect of `actors/src/api/effects/cron.rs`.
+// Reads a cron expression, in the dialect of `crates/core/src/api/effects/cron.rs`.
 
 import { ContractError } from "./json.js";
 

@@ -1,4 +1,4 @@
-// The metadata of a command. `actors/src/api/metadata.rs` is the Rust side, and has the same limits.
+// The metadata of a command. `crates/core/src/api/metadata.rs` is the Rust side, and has the same limits.
 
 import { ContractError, isPlain, kindOf, text } from "./json.js";
 

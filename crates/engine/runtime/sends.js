@@ -7,7 +7,7 @@ import { ContractError, fields, kindOf, sealObject, text } from "./json.js";
 
 /**
  * A transaction is encoded as a command whose name has this prefix. Must match
- * `actors/src/format/effects/transactions.rs`.
+ * `crates/core/src/format/effects/transactions.rs`.
  */
 const TRANSACTION = "transaction:";
 export const SEND_KEYS = ["send", "id", "command", "body"];

@@ -14,11 +14,11 @@ use phalanx_actors::format::modules::revision_of;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::modules::{Replay, Revision};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::projection::Preview;
 use phalanx_actors::replay::fold::LoadError as FoldError;
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::unique::UniqueValue;
+use phalanx_actors::views::Preview;
 use phalanx_journal::Journal;
 use serde_json::Value;
 

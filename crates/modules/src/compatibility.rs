@@ -10,8 +10,8 @@ use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
 use phalanx_actors::modules::contracts::Kind;
 use phalanx_actors::modules::manifest::{AggregateManifest, Source, Variant};
-use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_actors::views::DEFAULT_STORE;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -40,8 +40,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use phalanx_actors::CommandModel;
-use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::views::ProjectionRegistry;
 use tokio::sync::{Mutex, Notify, watch};
 
 pub use self::background::CheckStatus;

@@ -38,10 +38,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use phalanx_actors::layout::{Boundaries, Layout};
-use phalanx_actors::projection::{DEFAULT_STORE, ProjectionDefinition, ProjectionRegistry};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::replay::ports::{Clock, Feed, Journal, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_actors::views::{DEFAULT_STORE, ProjectionDefinition, ProjectionRegistry};
 use ractor::Actor;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::sqlite::SqlitePoolOptions;

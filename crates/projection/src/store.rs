@@ -14,7 +14,8 @@ pub(super) mod sqlite;
 pub(super) mod staged;
 pub(super) mod terms;
 
-use phalanx_actors::projection::{ColumnType, Dialect, Value};
+use phalanx_actors::projection::{ColumnType, Value};
+use phalanx_actors::views::Dialect;
 
 pub(crate) use self::builds::{list, notes_of};
 use self::database::{Connection, Database};

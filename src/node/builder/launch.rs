@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use phalanx_actors::CommandModel;
-use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_auth::Catalog;
 use phalanx_auth::usage::Pools;
 use phalanx_backup::switch::{Switch, SwitchDeps};

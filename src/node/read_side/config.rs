@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use phalanx_actors::projection::DEFAULT_STORE;
+use phalanx_actors::views::DEFAULT_STORE;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{Settings, StoreSettings};
 use phalanx_base::util::blocking;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use phalanx_actors::projection::{DEFAULT_STORE, is_store_name};
+use phalanx_actors::views::{DEFAULT_STORE, is_store_name};
 
 const PREFIX: &str = "views-";
 const MARKER_SUFFIX: &str = ".postgres";

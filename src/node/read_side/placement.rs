@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_actors::views::{ProjectionDefinition, ProjectionRegistry};
 use phalanx_base::util::blocking;
 use phalanx_base::util::files::replace_synced;
 use phalanx_projection::StoreReport;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::{DEFAULT_STORE, ProjectionRegistry};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_actors::views::{DEFAULT_STORE, ProjectionRegistry};
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_base::util::blocking;

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx_actors::projection::{DEFAULT_STORE, ProjectionRegistry};
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_actors::views::{DEFAULT_STORE, ProjectionRegistry};
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_projection::{
     Coverage, NodeOptions, Projections, StartError, StoreAddress, StoreRole, ViewLocation, Views,

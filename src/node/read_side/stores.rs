@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_actors::views::{ProjectionDefinition, ProjectionRegistry};
 use phalanx_projection::{
     StartError, StoreDirectory, StoreReport, ViewLocation, ViewReport, ViewRoute,
 };

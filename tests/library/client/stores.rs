@@ -2,8 +2,8 @@
 
 use harness::wait;
 use phalanx::prelude::*;
-use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 
 use super::cart::{Cart, Carts, program};
 use super::{SOON, open};
@@ -68,7 +68,7 @@ fn a_bad_name_and_a_link_to_another_store_are_refused() {
     );
     registry.register::<Carts>().unwrap();
     registry.register::<Baskets<LINKED>>().unwrap();
-    let refused = registry.check(&TypeRegistry::default()).unwrap_err();
+    let refused = TypeRegistry::default().check_views(&registry).unwrap_err();
     assert!(
         refused.to_string().contains("in another store"),
         "{refused}"

@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use super::{Form, Item, Kind, PROGRAM, Part, claim_name, schemas};
-use crate::api::projection::{ProjectionRegistry, Table};
+use crate::api::projection::Table;
 use crate::modules::manifest::{Manifest, Variant};
 use crate::runtime::types::{TypeDescription, TypeRegistry, VariantDescription};
+use crate::views::ProjectionRegistry;
 
 /// The program exports something that it does not have.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

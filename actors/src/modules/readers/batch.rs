@@ -18,12 +18,10 @@ use serde_json::value::RawValue;
 use super::prefetch::{Prefetch, loop_addresses};
 use super::rows::Fields;
 use super::view::ViewCode;
-use crate::api::projection::{
-    Batcher, Body, DecodedEvent, DifferenceReporter, EventMeta, Halt, Handled, HandlerError, Rows,
-    Slice, Workspace,
-};
+use crate::api::projection::{EventMeta, Handled, HandlerError, Rows};
 use crate::format::erasure::ERASED_EVENT;
 use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput, read_reply};
+use crate::views::{Batcher, Body, DecodedEvent, DifferenceReporter, Halt, Slice, Workspace};
 
 /// Limits how often a handler is rerun to load more rows, in case it reads different rows on each run. Each
 /// read may cause one rerun, so this is higher than `MAX_READS` in `runtime/rows.js`.

@@ -228,16 +228,7 @@ impl JsonMapping for Mapping {
                 let part = earlier
                     .take_while(|it| it.sequence_number == sequence_number)
                     .count();
-                let meta = EventMeta {
-                    aggregate_type: stream.aggregate_type(),
-                    aggregate_id: stream.id(),
-                    sequence_number,
-                    position: event.position,
-                    time: event.time,
-                    principal: Some(event.principal.as_str()).filter(|name| !name.is_empty()),
-                    occurred_at: event.occurred_at,
-                    metadata: event.metadata.borrowed(),
-                };
+                let meta = event.meta(stream);
                 let given = EventRef::current(&event.event_type, &event.data);
                 let map = |state: Option<&RawValue>| self.code.map(Some(given), state, &meta, part);
                 let mapped = match &states {

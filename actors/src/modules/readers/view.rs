@@ -11,10 +11,7 @@ use super::prefetch::Prefetch;
 use super::rows::{self, Fields, Layouts};
 use super::{check_exact, kept};
 use crate::api::names::ShardId;
-use crate::api::projection::{
-    Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
-    Row, RowOfState, Rows, Scope, StateHandler, Table, missing_field, state_identity,
-};
+use crate::api::projection::{EventMeta, Handled, HandlerError, Row, Rows, Table};
 use crate::format::modules::revision_of;
 use crate::format::record::Record;
 use crate::modules::contracts::{Kind, Part, visible_state};
@@ -26,6 +23,10 @@ use crate::modules::revision::{Conflict, Revision, Revisions};
 use crate::replay::history::RecordedEvent;
 use crate::replay::rules::{DynState, RuleError, Rules};
 use crate::runtime::types::TypeRegistry;
+use crate::views::{
+    Body, DecodedEvent, Handler, Origin, ProjectionDefinition, RowOfState, Scope, StateHandler,
+    missing_field, state_identity,
+};
 
 #[derive(Debug)]
 pub(in crate::modules) struct ViewCode {

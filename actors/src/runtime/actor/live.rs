@@ -317,14 +317,16 @@ impl Live {
         circumstances: CommandMetadata<'a>,
         now_us: i64,
     ) -> Context<'a> {
-        Context {
-            aggregate_id: stream.id(),
-            sequence_number: self.folded.sequence,
-            now: Timestamp::from_microsecond(now_us).unwrap_or_default(),
-            principal: Some(circumstances.principal).filter(|name| !name.is_empty()),
-            occurred_at: circumstances.occurred_at(),
-            metadata: circumstances.pairs,
-        }
+        Context::new(
+            stream.id(),
+            self.folded.sequence,
+            Timestamp::from_microsecond(now_us).unwrap_or_default(),
+        )
+        .sent(
+            Some(circumstances.principal).filter(|name| !name.is_empty()),
+            circumstances.occurred_at(),
+            circumstances.pairs,
+        )
     }
 
     /// Runs all of the domain's code for a command. On success, the events to store have already been applied to the
@@ -553,10 +555,7 @@ fn unstorable(
     let event = event.unwrap_or_default();
     tracing::error!(%stream, event, "refused an event that could not be read back");
     let detail = format!("nothing was stored: event `{event}`: {error}");
-    Answer::Failed(Failure {
-        pointer: Some(format!("/events/{index}")),
-        ..Failure::new(FailureKind::Internal, detail)
-    })
+    Answer::Failed(Failure::new(FailureKind::Internal, detail).at(format!("/events/{index}")))
 }
 
 fn holds(precondition: Precondition, sequence: u64) -> bool {

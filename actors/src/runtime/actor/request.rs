@@ -255,12 +255,12 @@ pub(super) fn receipt_record(
     let record = request.receipt(receipt, services.clock.now().as_microsecond());
     let fitting = record.ok();
     let fitting = fitting.filter(|r| r.draft.weight() <= services.limits.max_record_bytes);
-    fitting.ok_or_else(|| Failure {
-        pointer: Some("/events".to_owned()),
-        ..Failure::new(
+    fitting.ok_or_else(|| {
+        Failure::new(
             FailureKind::Internal,
             "nothing was stored: the rejection is too large to be replicated",
         )
+        .at("/events")
     })
 }
 

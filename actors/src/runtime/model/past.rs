@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use super::CommandModel;
 use crate::api::names::StreamName;
+use crate::api::request::Reservation;
 use crate::api::request::{Answer, Failure, FailureKind, StateView};
 use crate::format::erasure::is_erased;
 use crate::modules::not_installed;
 use crate::replay::fold::LoadError;
 use crate::replay::history::{At, Compared, Comparison, EventForm, HistoryPage, RecordedEvent};
 use crate::replay::ports::{self, JournalError};
-use crate::runtime::admission::{Access, Charge, Permit};
+use crate::runtime::admission::{Access, Permit};
 use crate::runtime::audience::Audience;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
@@ -238,7 +239,7 @@ impl CommandModel {
         }
     }
 
-    fn charge(&self, bytes: usize) -> Result<Option<Arc<Charge>>, Failure> {
+    fn charge(&self, bytes: usize) -> Result<Option<Reservation>, Failure> {
         let services = &self.0.services;
         let charge = services.admission.charge(bytes);
         charge.map_err(|exhausted| overloaded(services, exhausted))

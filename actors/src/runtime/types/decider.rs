@@ -226,10 +226,10 @@ impl<A: Aggregate> Decider for Native<A> {
         })?;
         for (index, event) in events.iter().enumerate() {
             self.event_constraints.check(event).map_err(|violation| {
-                Refused::Answer(Box::new(Answer::Failed(Failure {
-                    pointer: Some(format!("/events/{index}")),
-                    ..internal(format!("an event of {} {violation}", A::TYPE))
-                })))
+                Refused::Answer(Box::new(Answer::Failed(
+                    internal(format!("an event of {} {violation}", A::TYPE))
+                        .at(format!("/events/{index}")),
+                )))
             })?;
         }
         Ok(Decision {
@@ -257,9 +257,8 @@ impl<A: Aggregate> Decider for Native<A> {
 
     fn check_state(&self, before: &DynState, after: &DynState) -> Result<(), Failure> {
         let checked = (self.state_constraints).check_change::<A::State>(before.get(), after.get());
-        checked.map_err(|violation| Failure {
-            pointer: Some("/events".to_owned()),
-            ..internal(format!("the new state of {} {violation}", A::TYPE))
+        checked.map_err(|violation| {
+            internal(format!("the new state of {} {violation}", A::TYPE)).at("/events")
         })
     }
 

@@ -418,10 +418,7 @@ impl ErasedType {
 }
 
 pub(crate) fn malformed(mismatch: Mismatch) -> Failure {
-    Failure {
-        pointer: Some(mismatch.pointer),
-        ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
-    }
+    Failure::new(FailureKind::MalformedBody, mismatch.detail).at(mismatch.pointer)
 }
 
 fn recorded_events(

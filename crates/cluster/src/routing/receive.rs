@@ -4,13 +4,12 @@
 //! request to the leader if that is allowed, or else answers "not here". It never retries: that is up to the node that
 //! received the request from the client.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::names::ShardId;
+use phalanx_actors::request::Reservation;
 use phalanx_actors::request::{Answer, EventView, Failure, FailureKind};
-use phalanx_actors::runtime::admission::Charge;
 use phalanx_net::NodeId;
 use phalanx_net::leader_cache::LeaderHint;
 use phalanx_net::rpc::transport::CallError;
@@ -37,7 +36,7 @@ pub(crate) enum ReceiveError {
 /// A large response, which counts against this node's memory budget until the connection drops it.
 struct Charged {
     message: Bytes,
-    _charge: Arc<Charge>,
+    _charge: Reservation,
 }
 
 impl AsRef<[u8]> for Charged {

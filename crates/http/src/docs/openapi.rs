@@ -12,9 +12,9 @@ mod views;
 
 use std::sync::Arc;
 
-use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::runtime::inboxes::InboxDefinition;
 use phalanx_actors::runtime::types::{TransactionDescription, TypeDescription, TypeRegistry};
+use phalanx_actors::views::ProjectionDefinition;
 use phalanx_base::settings::values::public_url::PublicUrl;
 use serde_json::{Value, json};
 

@@ -10,9 +10,9 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::modules::manifest::ViewManifest;
 use phalanx_actors::modules::{Replay, Revision};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::projection::Preview;
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Failure;
+use phalanx_actors::views::Preview;
 
 use super::{DETAILED_RECORDS, DETAILED_STREAMS, Sampler};
 use crate::deadline::Deadline;

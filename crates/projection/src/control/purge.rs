@@ -24,8 +24,9 @@ use std::time::Duration;
 
 use phalanx_actors::format::erasure;
 use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::projection::{ProjectionDefinition, Table};
+use phalanx_actors::projection::Table;
 use phalanx_actors::replay::ports::FeedCursor;
+use phalanx_actors::views::ProjectionDefinition;
 use phalanx_base::util::Backoff;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::log_throttle::LogThrottle;

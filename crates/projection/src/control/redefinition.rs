@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_actors::views::{ProjectionDefinition, ProjectionRegistry};
 
 use crate::pipeline::plan::Planned;
 use crate::pipeline::work::Control;

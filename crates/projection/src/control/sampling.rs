@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::projection::{Preview, ProjectionDefinition};
 use phalanx_actors::replay::ports::{FeedCursor, JournalError};
 use phalanx_actors::request::Failure;
+use phalanx_actors::views::{Preview, ProjectionDefinition};
 use phalanx_base::telemetry::without_panic_log;
 use phalanx_base::util::blocking;
 use tokio::time::Instant;

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use phalanx_actors::projection::{ColumnType, quoted};
+use phalanx_actors::projection::ColumnType;
+use phalanx_actors::views::quoted;
 use sqlx::ConnectOptions as _;
 
 use crate::state::error::StoreError;

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::{ColumnType, ProjectionDefinition, Value};
+use phalanx_actors::projection::{ColumnType, Value};
 use phalanx_actors::replay::ports::FeedCursor;
+use phalanx_actors::views::ProjectionDefinition;
 use sqlx::postgres::PgConnection;
 use tokio::time::Instant;
 

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use phalanx_actors::projection::{Value, Workspace};
+use phalanx_actors::projection::Value;
+use phalanx_actors::views::Workspace;
 use phalanx_base::util::cgroup;
 
 use super::working_set::WorkingSet;

@@ -16,8 +16,8 @@ use futures_util::future::select_all;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::format::retries::RETRIES_TYPE;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::views::ProjectionDefinition;
 use phalanx_base::timeline::Mode;
 use tokio::time::Instant;
 

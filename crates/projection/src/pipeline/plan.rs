@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::views::ProjectionDefinition;
 
 use super::writer::parked::Parked;
 use crate::state::build::Build;

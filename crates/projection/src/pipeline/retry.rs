@@ -12,9 +12,9 @@ use std::fmt::Debug;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::format::retries::Retry;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::projection::DecodedEvent;
 use phalanx_actors::replay::ports::{BoxFuture, Streams};
 use phalanx_actors::request::Failure;
+use phalanx_actors::views::DecodedEvent;
 use serde::Serialize;
 
 use super::projector::ProjectorError;

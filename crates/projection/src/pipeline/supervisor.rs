@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::views::ProjectionDefinition;
 use phalanx_base::util::Backoff;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::{Semaphore, oneshot, watch};

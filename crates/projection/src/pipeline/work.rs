@@ -6,8 +6,9 @@ use std::sync::{Arc, Weak};
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::projection::{Key, Loaded, ProjectionDefinition, Scan, Workspace};
+use phalanx_actors::projection::Key;
 use phalanx_actors::replay::ports::Feed;
+use phalanx_actors::views::{Loaded, ProjectionDefinition, Scan, Workspace};
 use phalanx_base::util::failpoints::crash_point;
 use tokio::sync::{mpsc, oneshot, watch};
 

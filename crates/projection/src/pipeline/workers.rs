@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_actors::names::StreamName;
-use phalanx_actors::projection::{DecodedEvent, Slice, Workspace};
+use phalanx_actors::views::{DecodedEvent, Slice, Workspace};
 use phalanx_base::util::blocking;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use phalanx_actors::names::StreamName;
-use phalanx_actors::projection::{
-    DecodedEvent, Halt, Key, ProjectionDefinition, Scan, StoredForm, Workspace,
+use phalanx_actors::projection::Key;
+use phalanx_actors::views::{
+    DecodedEvent, Halt, ProjectionDefinition, Scan, StoredForm, Workspace,
 };
 use tokio::sync::Semaphore;
 

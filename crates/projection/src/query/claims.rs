@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::projection::{ColumnKind, ProjectionDefinition, Table, Value, owner_of};
+use phalanx_actors::projection::{ColumnKind, Table, Value};
 use phalanx_actors::replay::ports::FeedCursor;
+use phalanx_actors::views::{ProjectionDefinition, owner_of};
 use phalanx_base::claim_source::{ClaimSource, MAX_VALUES};
 use tokio::time::{Instant, timeout_at};
 

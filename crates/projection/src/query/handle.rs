@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use phalanx_actors::projection::DEFAULT_STORE;
+use phalanx_actors::views::DEFAULT_STORE;
 use serde::{Deserialize, Serialize};
 
 use super::views::Views;

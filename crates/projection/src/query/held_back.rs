@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::projection::{
-    ColumnType, Dialect, LAST_ROW_SUFFIX, STATE_TABLE, Table, Value, owner_of, quoted,
-    read_last_row,
-};
+use phalanx_actors::projection::{ColumnType, Table, Value};
 use phalanx_actors::replay::ports::Clock;
+use phalanx_actors::views::{
+    Dialect, LAST_ROW_SUFFIX, STATE_TABLE, owner_of, quoted, read_last_row,
+};
 use phalanx_base::timeline::events_between;
 
 use super::links::LinkGrants;

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::projection::{
-    Halt, Key, Loaded, ProjectionDefinition, Value, Workspace, owner_of,
-};
+use phalanx_actors::projection::{Key, Value};
 use phalanx_actors::replay::ports::Streams;
+use phalanx_actors::views::{Halt, Loaded, ProjectionDefinition, Workspace, owner_of};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 

@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use phalanx_actors::projection::{Dialect, Table, Value};
+use phalanx_actors::projection::{Table, Value};
+use phalanx_actors::views::Dialect;
 use serde_json::json;
 
 use super::json::Layout;

@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 
 use phalanx_actors::projection::{
-    ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, float_from_stored, quoted, terms_table,
+    ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, float_from_stored, terms_table,
 };
+use phalanx_actors::views::quoted;
 use serde::{Deserialize, Serialize};
 
 use super::selection::{column_at, is_text, parse_value};

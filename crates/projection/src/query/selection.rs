@@ -14,7 +14,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use phalanx_actors::projection::{Column, ColumnType, Table, Value, moment, quoted};
+use phalanx_actors::projection::{Column, ColumnType, Table, Value, moment};
+use phalanx_actors::views::quoted;
 
 use self::index_choice::Candidate;
 pub use self::options::MAX_OFFSET;

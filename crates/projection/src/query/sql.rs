@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use phalanx_actors::projection::{ColumnKind, ROW_COLUMN, TERM_COLUMN, quoted, terms_table};
+use phalanx_actors::projection::{ColumnKind, ROW_COLUMN, TERM_COLUMN, terms_table};
+use phalanx_actors::views::quoted;
 use serde::{Deserialize, Serialize};
 
 use self::fetch::{FetchError, fetch};

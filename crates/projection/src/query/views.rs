@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::names::Position;
-use phalanx_actors::projection::{Dialect, Key, Table, Value};
+use phalanx_actors::projection::{Key, Table, Value};
 use phalanx_actors::replay::ports::{Clock, Feed, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_actors::views::Dialect;
 use phalanx_base::timeline::{Mode, Timeline};
 use tokio::time::Instant;
 

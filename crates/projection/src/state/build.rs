@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::{Position, ShardId};
-use phalanx_actors::projection::{Change, ProjectionDefinition, Table};
+use phalanx_actors::projection::Table;
 use phalanx_actors::replay::ports::Feed;
+use phalanx_actors::views::{Change, ProjectionDefinition};
 use phalanx_base::claim_source::ClaimSource;
 use tokio::sync::watch;
 use tokio::time::Instant;

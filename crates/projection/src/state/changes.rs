@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::{Position, ShardId};
-use phalanx_actors::projection::{Change, Key, Stored, Value};
+use phalanx_actors::projection::{Key, Value};
+use phalanx_actors::views::{Change, Stored};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

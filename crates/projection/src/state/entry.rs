@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use phalanx_actors::names::Position;
-use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::views::ProjectionDefinition;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::views::ProjectionDefinition;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

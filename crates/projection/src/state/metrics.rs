@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metrics::{Histogram, counter, describe_counter, describe_gauge, describe_histogram};
 use metrics::{gauge, histogram};
-use phalanx_actors::projection::DEFAULT_STORE;
+use phalanx_actors::views::DEFAULT_STORE;
 
 use super::store_status::StoreRole;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::views::ProjectionDefinition;
 use serde::{Deserialize, Serialize};
 
 /// A position number for each shard. Shards without an entry are at 0.

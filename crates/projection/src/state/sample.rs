@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::projection::CompiledSources;
+use phalanx_actors::views::CompiledSources;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

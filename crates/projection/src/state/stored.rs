@@ -2,7 +2,8 @@
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::{ProjectionDefinition, Table, same_for_handlers};
+use phalanx_actors::projection::{Table, same_for_handlers};
+use phalanx_actors::views::ProjectionDefinition;
 use serde::{Deserialize, Serialize};
 
 use super::build::BuildId;

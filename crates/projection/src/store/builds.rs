@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use phalanx_actors::projection::{
-    ColumnType, ProjectionDefinition, Table, Value, create_table, quoted,
-};
+use phalanx_actors::projection::{ColumnType, Table, Value};
+use phalanx_actors::views::{ProjectionDefinition, create_table, quoted};
 
 use super::database::Connection;
 use super::fields::Fields;

@@ -8,7 +8,8 @@ use std::collections::HashSet;
 
 use phalanx_actors::evolution::needs_newer_build;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::projection::{ColumnType, DecodedEvent, Value};
+use phalanx_actors::projection::{ColumnType, Value};
+use phalanx_actors::views::DecodedEvent;
 
 use super::Store;
 use super::database::Connection;

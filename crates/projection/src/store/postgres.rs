@@ -20,9 +20,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use phalanx_actors::projection::{
-    ColumnType, ProjectionDefinition, ProjectionError, Table, Value, moment,
-};
+use phalanx_actors::projection::{ColumnType, ProjectionError, Table, Value, moment};
+use phalanx_actors::views::ProjectionDefinition;
 use sqlx::encode::IsNull;
 use sqlx::error::BoxDynError;
 use sqlx::postgres::types::Oid;

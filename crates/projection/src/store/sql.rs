@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use phalanx_actors::projection::{
-    Change, Column, ColumnKind, ColumnType, Columns, Dialect, Key, Loaded, SUM_COLUMN, Scan,
-    Stored, Table, Value, float_text_column, quoted,
+    Column, ColumnKind, ColumnType, Key, Table, Value, float_text_column,
 };
+use phalanx_actors::views::{Change, Columns, Dialect, Loaded, SUM_COLUMN, Scan, Stored, quoted};
 use sqlx::postgres::PgConnection;
 use sqlx::sqlite::SqliteConnection;
 

@@ -10,9 +10,8 @@
 use std::fmt::Write as _;
 
 use phalanx_actors::names::Position;
-use phalanx_actors::projection::{
-    Change, ColumnType, Columns, Dialect, Key, Stored, Table, Value, create_table, moment, quoted,
-};
+use phalanx_actors::projection::{ColumnType, Key, Table, Value, moment};
+use phalanx_actors::views::{Change, Columns, Dialect, Stored, create_table, quoted};
 
 use super::Store;
 use super::sql::TableSql;

@@ -8,9 +8,8 @@ pub(crate) mod variants;
 
 use std::collections::BTreeSet;
 
-use phalanx_actors::projection::{
-    Change, ColumnKind, Columns, Dialect, Key, Stored, Value, terms_table,
-};
+use phalanx_actors::projection::{ColumnKind, Key, Value, terms_table};
+use phalanx_actors::views::{Change, Columns, Dialect, Stored};
 use ring::digest::{SHA256, digest};
 use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;

@@ -1,6 +1,7 @@
 //! Views that are held back until they have caught up, as the library's callers see them.
 
-use phalanx_actors::projection::{Projection, ProjectionRegistry};
+use phalanx_actors::projection::Projection;
+use phalanx_actors::views::ProjectionRegistry;
 
 use super::super::*;
 use super::kit::{World, all, at_once, on_both_stores, rows, until};

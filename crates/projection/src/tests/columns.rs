@@ -2,9 +2,8 @@
 
 use std::sync::LazyLock;
 
-use phalanx_actors::projection::{
-    EventMeta, Handled, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table,
-};
+use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::views::AccountTotals;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

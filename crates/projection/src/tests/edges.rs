@@ -1,6 +1,6 @@
 //! Extreme values are stored and read like others, and block nothing.
 
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::views::{AccountTotals, MaintenanceJobs};
 use phalanx_domain::{WorkshopDay, WorkshopDayEvent};
 use rand::rngs::StdRng;

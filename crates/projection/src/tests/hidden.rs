@@ -1,8 +1,9 @@
 //! Hidden columns survive restarts, and are visible to handlers but not to readers.
 
 use phalanx_actors::projection::{
-    EventMeta, Handled, Key, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table,
+    EventMeta, Handled, Key, Projection, Row, Rows, Subscriptions, Table,
 };
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;

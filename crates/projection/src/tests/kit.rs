@@ -11,10 +11,10 @@ use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::record::{Draft, Record, RecordHead, RecordTrailer};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::{
-    EventMeta, Handled, HandlerError, Projection, ProjectionRegistry, Row, Rows, Subscriptions,
-    Table,
+    EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
 };
 use phalanx_actors::replay::ports::{BoxFuture, Streams, SystemClock};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{
     Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, MemoryDisk,

@@ -6,11 +6,9 @@ use std::sync::Arc;
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::projection::{
-    DecodedEvent, Halt, Key, Loaded, Projection, ProjectionDefinition, Row, Subscriptions, Table,
-    Value, Workspace,
-};
+use phalanx_actors::projection::{Key, Projection, Row, Subscriptions, Table, Value};
 use phalanx_actors::replay::ports::{self, SystemClock};
+use phalanx_actors::views::{DecodedEvent, Halt, Loaded, ProjectionDefinition, Workspace};
 use phalanx_actors::{Aggregate, Context};
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{Identity, Journal, JournalOptions, MemoryDisk, Storage};

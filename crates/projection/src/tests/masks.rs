@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use phalanx_actors::names::Position;
-use phalanx_actors::projection::{
-    Change, ColumnType, Columns, Dialect, Key, Stored, Table, Value, create_table,
-};
+use phalanx_actors::projection::{ColumnType, Key, Table, Value};
+use phalanx_actors::views::{Change, Columns, Dialect, Stored, create_table};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

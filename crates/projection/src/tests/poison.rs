@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use phalanx_actors::projection::{
-    EventMeta, Handled, HandlerError, Projection, ProjectionRegistry, Row, Rows, Subscriptions,
-    Table,
+    EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
 };
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;

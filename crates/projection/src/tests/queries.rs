@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::sync::atomic;
 
 use jiff::Timestamp;
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::views::{Accounts, MaintenanceJobs};
 use phalanx_domain::{WorkshopDay, WorkshopDayEvent};
 use rand::rngs::StdRng;

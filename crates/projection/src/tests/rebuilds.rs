@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::{Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table};
+use phalanx_actors::projection::{Projection, Row, Rows, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;

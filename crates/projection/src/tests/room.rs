@@ -1,6 +1,6 @@
 //! Read models leave disk space for commands, and keep their WAL short.
 
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_journal::MemoryDisk;
 
 use super::super::*;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use phalanx_actors::projection::{
-    EventMeta, Handled, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table, Value,
+    EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table, Value,
 };
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use harness::postgres::Postgres;
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::views::{AccountTotals, MaintenanceJobs};
 use phalanx_domain::{Account, AccountEvent, WorkshopDay, WorkshopDayEvent};
 use serde_json::Value as Json;

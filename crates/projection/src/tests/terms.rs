@@ -1,9 +1,9 @@
 //! What is stored for lists, floats and searchable columns, and deleting by a column.
 
 use phalanx_actors::projection::{
-    ColumnType, EventMeta, Handled, Key, Projection, ProjectionRegistry, Row, Rows, Subscriptions,
-    Table, Value,
+    ColumnType, EventMeta, Handled, Key, Projection, Row, Rows, Subscriptions, Table, Value,
 };
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;

@@ -10,9 +10,10 @@ use phalanx_actors::format::phase::{
 };
 use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::projection::{Projection, ProjectionRegistry, Row, Subscriptions, Table};
+use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::testkit::{Projecting, projecting};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_base::timeline::{ClusterRole, Mode, STANDBY_GAP, Timeline, gap_records};
 use phalanx_domain::{Account, AccountEvent, Customer, CustomerEvent, Order, OrderEvent};
 use phalanx_journal::Journal;

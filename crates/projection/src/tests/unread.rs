@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 
 use super::super::*;
 use super::kit::{Accounts, World, at_once, rows, until, writes};

@@ -157,11 +157,8 @@ async fn stored_reply(
     // retry usually includes the erased participant, and fails for that reason before it gets here. But a retry
     // identified by a request digest may have different participants.
     if header.head.command.is_empty() && request.key.request_digest.is_some() {
-        return Err(Failure {
-            detail: "this idempotency key was used by a transaction in which an aggregate has since been erased"
-                .to_owned(),
-            ..Failure::erased(home)
-        });
+        let detail = "this idempotency key was used by a transaction in which an aggregate has since been erased";
+        return Err(Failure::new(Failure::erased(home).kind, detail));
     }
     let fingerprint = header.fingerprint().map_err(unreadable)?;
     let principal = principal_hash(header.metadata().map_err(unreadable)?.principal);

@@ -50,10 +50,7 @@ pub(super) fn checked_effects(
     };
     let mut effects = effects.map_err(|(index, error)| {
         let detail = format!("nothing was stored: an effect is invalid: {error}");
-        Failure {
-            pointer: Some(format!("/events/{index}")),
-            ..Failure::new(FailureKind::Internal, detail)
-        }
+        Failure::new(FailureKind::Internal, detail).at(format!("/events/{index}"))
     })?;
     if !effects.is_empty() {
         let layout = term.services().layout();

@@ -105,8 +105,5 @@ fn refused(
 fn too_large() -> Failure {
     let detail = "nothing was stored: the effects of the erasure are too large to be replicated; raise \
                   transport.max_message_bytes on every node";
-    Failure {
-        pointer: Some("/events".to_owned()),
-        ..Failure::new(FailureKind::Internal, detail)
-    }
+    Failure::new(FailureKind::Internal, detail).at("/events")
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use phalanx_actors::projection::{DEFAULT_STORE, STORE_NAME_RULE, is_store_name};
+use phalanx_actors::views::{DEFAULT_STORE, STORE_NAME_RULE, is_store_name};
 
 use super::Violation;
 use crate::settings::Settings;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use http::Uri;
-use phalanx_actors::projection::DEFAULT_STORE;
+use phalanx_actors::views::DEFAULT_STORE;
 use phalanx_projection::{
     Coverage, OperationError, ProjectionStatus, RetryCursor, ViewError, Views,
 };

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use phalanx_actors::projection::{Column, ColumnKind, ColumnType, ProjectionDefinition, Table};
+use phalanx_actors::projection::{Column, ColumnKind, ColumnType, Table};
+use phalanx_actors::views::ProjectionDefinition;
 use phalanx_projection::{MAX_IN_VALUES, filtered_link, group_choices};
 use serde_json::{Map, Value, json};
 

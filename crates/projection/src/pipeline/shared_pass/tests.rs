@@ -1,8 +1,8 @@
 //! Counts the reads that reach the feed, and the pages that stay in memory.
 
 use phalanx_actors::names::StreamName;
-use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::views::Accounts;
 
 use super::*;

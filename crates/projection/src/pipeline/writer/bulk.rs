@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use phalanx_actors::projection::{Key, Scan};
+use phalanx_actors::projection::Key;
+use phalanx_actors::views::Scan;
 use phalanx_base::util::failpoints::crash_point;
 use tokio::time::Instant;
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use phalanx_actors::projection::Dialect;
+use phalanx_actors::views::Dialect;
 use tokio::time::Instant;
 
 use super::ledger::Ledger;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::Feed;
+use phalanx_actors::views::ProjectionDefinition;
 
 use super::Writer;
 use super::bulk_load::BulkLoad;

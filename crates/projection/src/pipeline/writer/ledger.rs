@@ -5,7 +5,8 @@
 
 use std::collections::HashMap;
 
-use phalanx_actors::projection::{Change, Key, Loaded, Scan, Stored};
+use phalanx_actors::projection::Key;
+use phalanx_actors::views::{Change, Loaded, Scan, Stored};
 use tokio::time::Instant;
 
 use super::parked::Parked;

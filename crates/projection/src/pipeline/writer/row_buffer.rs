@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use phalanx_actors::projection::{Change, Key, Loaded, Scan, Value};
+use phalanx_actors::projection::{Key, Value};
+use phalanx_actors::views::{Change, Loaded, Scan};
 
 use super::ledger::{Ledger, MAX_PREFETCHED_ROWS};
 use crate::pipeline::work::Found;

@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 use std::hash::{Hash as _, Hasher as _};
 
-use phalanx_actors::projection::{ColumnKind, Table, Value, owner_of};
+use phalanx_actors::projection::{ColumnKind, Table, Value};
+use phalanx_actors::views::owner_of;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 

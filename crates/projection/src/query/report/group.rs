@@ -2,7 +2,8 @@
 //! merges into the final ones.
 
 use jiff::tz::TimeZone;
-use phalanx_actors::projection::{ColumnKind, ColumnType, Dialect, Table, Value};
+use phalanx_actors::projection::{ColumnKind, ColumnType, Table, Value};
+use phalanx_actors::views::Dialect;
 
 use super::buckets::{Bucket, find_zone, slot_sql};
 use super::having::{Condition, HAVING};

@@ -6,7 +6,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use phalanx_actors::projection::{Link, Table, Value, quoted};
+use phalanx_actors::projection::{Link, Table, Value};
+use phalanx_actors::views::quoted;
 
 use super::group::BY;
 use super::having::HAVING;

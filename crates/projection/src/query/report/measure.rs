@@ -4,8 +4,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use phalanx_actors::projection::{
-    ColumnKind, ColumnType, Dialect, Table, Value, float_from_stored, float_text_column, quoted,
+    ColumnKind, ColumnType, Table, Value, float_from_stored, float_text_column,
 };
+use phalanx_actors::views::{Dialect, quoted};
 
 use super::join::Join;
 use crate::query::json::append_value;

@@ -10,7 +10,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::iter::{once, successors};
 
-use phalanx_actors::projection::{ColumnType, Table, Value, index_name};
+use phalanx_actors::projection::{ColumnType, Table, Value};
+use phalanx_actors::views::index_name;
 
 use super::{Operator, Selection, Terms};
 use crate::query::row_filter::Predicate;

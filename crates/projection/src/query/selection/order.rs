@@ -4,7 +4,8 @@
 //! so the database would have to read and sort all tied rows. To avoid this, a page with a descending sort is built as
 //! a union of subqueries that each read at most one page.
 
-use phalanx_actors::projection::{Dialect, Table, Value, quoted};
+use phalanx_actors::projection::{Table, Value};
+use phalanx_actors::views::{Dialect, quoted};
 
 use super::{Operator, Selection, column_name};
 use crate::state::build::BuildId;

@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use phalanx_actors::projection::{
-    ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, quoted, terms_table,
-};
+use phalanx_actors::projection::{ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, terms_table};
+use phalanx_actors::views::quoted;
 
 use super::words::{MAX_WORDS, Word};
 use super::{filtered_column, refused};

@@ -1,7 +1,7 @@
 //! Which queries are parsed or refused. Their results are tested on real rows in
 //! `tests/queries.rs`.
 
-use phalanx_actors::projection::Dialect;
+use phalanx_actors::views::Dialect;
 
 use super::*;
 

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::LazyLock;
 
-use phalanx_actors::projection::{ColumnType, TERM_COLUMN, Value, quoted, terms_table};
+use phalanx_actors::projection::{ColumnType, TERM_COLUMN, Value, terms_table};
+use phalanx_actors::views::quoted;
 
 use super::{Selection, refused};
 use crate::query::row_filter::{any_of, upper_bound};

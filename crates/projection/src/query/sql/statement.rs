@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use phalanx_actors::projection::Dialect;
+use phalanx_actors::views::Dialect;
 
 use super::rows::SqlValue;
 

@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use phalanx_actors::projection::{Columns, Stored};
+use phalanx_actors::views::{Columns, Stored};
 
 use super::*;
 

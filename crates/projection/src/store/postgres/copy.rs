@@ -3,9 +3,8 @@
 
 use std::sync::Arc;
 
-use phalanx_actors::projection::{
-    ColumnType, ProjectionDefinition, Table, Value, index_name, quoted,
-};
+use phalanx_actors::projection::{ColumnType, Table, Value};
+use phalanx_actors::views::{ProjectionDefinition, index_name, quoted};
 
 use super::server::qualified;
 use crate::state::build::Build;

@@ -10,7 +10,8 @@
 
 use std::time::Duration;
 
-use phalanx_actors::projection::{Table, Value, quoted};
+use phalanx_actors::projection::{Table, Value};
+use phalanx_actors::views::quoted;
 use sqlx::postgres::PgDatabaseError;
 use tokio::time::Instant;
 

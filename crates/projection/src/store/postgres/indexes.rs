@@ -11,7 +11,8 @@
 //!
 //! Invariant: every row sent to the server fits every existing index.
 
-use phalanx_actors::projection::{ColumnType, Table, Value, index_name, quoted};
+use phalanx_actors::projection::{ColumnType, Table, Value};
+use phalanx_actors::views::{index_name, quoted};
 use sqlx::AssertSqlSafe;
 use sqlx::postgres::PgConnection;
 

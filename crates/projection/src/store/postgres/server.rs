@@ -12,8 +12,9 @@
 use std::fmt;
 
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::{ColumnType, ProjectionDefinition, Value, quoted};
+use phalanx_actors::projection::{ColumnType, Value};
 use phalanx_actors::replay::ports::Feed;
+use phalanx_actors::views::{ProjectionDefinition, quoted};
 use phalanx_base::settings::values::store_address::SCHEMA;
 use phalanx_base::timeline::Timeline;
 

@@ -1,6 +1,6 @@
 //! Gives PostgreSQL's planner the statistics of a rebuilt view before its first query. Autovacuum may take a minute.
 
-use phalanx_actors::projection::quoted;
+use phalanx_actors::views::quoted;
 
 use super::server::qualified;
 use crate::state::build::Build;

@@ -10,7 +10,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use phalanx_actors::projection::{ColumnType, Dialect, Table, quoted};
+use phalanx_actors::projection::{ColumnType, Table};
+use phalanx_actors::views::{Dialect, quoted};
 use sqlx::ConnectOptions as _;
 
 use super::checksums::{RowChecksums, TableDigest};

@@ -7,7 +7,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use phalanx_actors::projection::{Columns, SUM_COLUMN, Table, quoted};
+use phalanx_actors::projection::Table;
+use phalanx_actors::views::{Columns, SUM_COLUMN, quoted};
 
 /// The row counts for which statements are prepared. Rows are batched because waking the writer after each statement
 /// costs more than changing a row.
@@ -98,7 +99,7 @@ fn statement(table: &str, key: &str, columns: &[&str], rows: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use phalanx_actors::projection::{Dialect, create_table};
+    use phalanx_actors::views::{Dialect, create_table};
     use sqlx::{Connection as _, Row as _, SqliteConnection};
 
     use super::*;

@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use phalanx_actors::projection::{
-    ColumnType, Dialect, Projection, ProjectionRegistry, Row, Subscriptions, Table, Value,
-};
+use phalanx_actors::projection::{ColumnType, Projection, Row, Subscriptions, Table, Value};
+use phalanx_actors::views::{Dialect, ProjectionRegistry};
 use phalanx_domain::{Account, AccountEvent};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::views::{Accounts, MaintenanceJobs};
 
 use crate::tests::kit::{World, on_both_stores, writes};

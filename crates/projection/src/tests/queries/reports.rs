@@ -4,9 +4,8 @@ mod links;
 mod random;
 
 use jiff::Timestamp;
-use phalanx_actors::projection::{
-    HandlerError, Projection, ProjectionRegistry, Row, Subscriptions, Table, Value,
-};
+use phalanx_actors::projection::{HandlerError, Projection, Row, Subscriptions, Table, Value};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use phalanx_actors::projection::{
-    EventMeta, Handled, Key, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table,
+    EventMeta, Handled, Key, Projection, Row, Rows, Subscriptions, Table,
 };
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 
 use crate::tests::kit::{SHARDS, World, all, on_both_stores, rows, until};

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use phalanx_actors::projection::{Dialect, Projection as _, ProjectionRegistry};
+use phalanx_actors::projection::Projection as _;
+use phalanx_actors::views::{Dialect, ProjectionRegistry};
 use phalanx_domain::views::Accounts;
 use sqlx::Connection as _;
 

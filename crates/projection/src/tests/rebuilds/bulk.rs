@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
-use phalanx_actors::projection::{
-    HandlerError, Projection, ProjectionRegistry, Row, Subscriptions, Table,
-};
+use phalanx_actors::projection::{HandlerError, Projection, Row, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::Journal;
 

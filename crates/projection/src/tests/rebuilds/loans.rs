@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use phalanx_actors::projection::{Key, Projection, ProjectionRegistry, Subscriptions, Table};
+use phalanx_actors::projection::{Key, Projection, Subscriptions, Table};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::Account;
 
 use crate::pipeline::supervisor::SupervisorMessage;

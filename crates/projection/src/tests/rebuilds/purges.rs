@@ -10,10 +10,11 @@ use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::{
-    ColumnType, EventMeta, Handled, HandlerError, Projection, ProjectionRegistry, Row, Rows,
-    Subscriptions, Table, Value,
+    ColumnType, EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
+    Value,
 };
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::views::Customers;
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{Journal, MemoryDisk};

@@ -1,7 +1,8 @@
 //! Projections in Rust whose rows each belong to one aggregate. Modules have theirs in `tests/api/modules`.
 
-use phalanx_actors::projection::{Projection, ProjectionRegistry, Row, Subscriptions, Table};
+use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
 use phalanx_actors::testkit::projecting;
+use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent, Order};
 use serde_json::json;
 

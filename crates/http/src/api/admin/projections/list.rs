@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use futures_util::future::join_all;
 use http::StatusCode;
-use phalanx_actors::projection::DEFAULT_STORE;
+use phalanx_actors::views::DEFAULT_STORE;
 use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use phalanx_projection::{ViewLocation, Views};
 use serde_json::{Value, json};

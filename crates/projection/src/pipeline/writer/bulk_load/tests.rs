@@ -1,7 +1,8 @@
 //! A flush, one transaction at a time.
 
 use futures_util::FutureExt as _;
-use phalanx_actors::projection::{ProjectionRegistry, Stored, Value};
+use phalanx_actors::projection::Value;
+use phalanx_actors::views::{ProjectionRegistry, Stored};
 use phalanx_domain::views::Accounts;
 
 use super::*;

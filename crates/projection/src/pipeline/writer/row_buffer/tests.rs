@@ -1,6 +1,6 @@
 //! The buffer against a plain map, and its size.
 
-use phalanx_actors::projection::Stored;
+use phalanx_actors::views::Stored;
 
 use super::*;
 use crate::store::staged::change;
