@@ -23,7 +23,7 @@ USUAL_EXIT_CODES = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments."
 # The sections of the page of metrics, and the source folders of each.
 AREAS = {
     "Commands and aggregates": ("actors/", "crates/core/"),
-    "HTTP and access": ("crates/http/", "crates/auth/", "crates/net/src/tls/"),
+    "HTTP and access": ("crates/http/", "crates/inbox/", "crates/auth/", "crates/net/src/tls/"),
     "Effects and calls": ("crates/cluster/src/effects/",),
     "Cluster": ("crates/net/", "crates/cluster/", "crates/replication/"),
     "Journal": ("crates/journal/", "src/node/care/"),

@@ -14,7 +14,7 @@ use clap::Args;
 use phalanx_auth::Authenticator;
 use phalanx_base::settings::{LoadedSettings, LoopbackMember, Origin};
 use phalanx_base::telemetry::variables::OtelVariables;
-use phalanx_http::Inboxes;
+use phalanx_inbox::Inboxes;
 use phalanx_net::tls::{Tls, TlsFiles};
 use phalanx_projection::StoreAddress;
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@ use std::path::Path;
 use phalanx_auth::Authenticator;
 use phalanx_backup::Store;
 use phalanx_base::settings::{LoadedSettings, Settings, SettingsError, StandbySettings};
-use phalanx_http::Inboxes;
+use phalanx_inbox::Inboxes;
 use phalanx_net::otlp;
 use phalanx_net::tls::{HttpsCertificate, TlsFiles};
 use phalanx_outbox::{Sinks, SourceReaders, endpoints};

@@ -14,7 +14,7 @@ use phalanx_auth::AuthError;
 use phalanx_backup::BackupError;
 use phalanx_backup::switch::StandbyError;
 use phalanx_base::settings::SettingsError;
-use phalanx_http::InboxSetupError;
+use phalanx_inbox::InboxSetupError;
 use phalanx_journal::OpenError;
 use phalanx_modules::LoadError;
 use phalanx_net::NodeId;

@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src", "client node verify testkit cli bin"),
     (
         "crates/base/src",
-        "util cluster_facts claim_source timeline settings telemetry",
+        "util http_values cluster_facts claim_source timeline settings telemetry",
     ),
     ("actors/src", "runtime+modules testkit"),
     ("crates/journal/src", "format disk write read purge open"),

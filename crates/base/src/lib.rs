@@ -9,6 +9,7 @@
 
 pub mod claim_source;
 pub mod cluster_facts;
+pub mod http_values;
 pub mod settings;
 pub mod telemetry;
 pub mod timeline;

@@ -30,7 +30,7 @@ pub use self::api::admin::health::{readiness_checks, serving_checks};
 pub use self::api::app::App;
 pub use self::api::app::HttpApp;
 pub use self::api::export::{ExportError, Exporter, Omitted, OmittedCounter};
-pub use self::api::inbox::{InboxSetupError, Inboxes, connect_sources};
+pub use self::api::inbox::connect_sources;
 pub use self::request::caller::Caller;
 pub use self::request::callers::Callers;
 pub use self::request::headers::{check_idempotency_key, read_idempotency_key};

@@ -32,11 +32,6 @@ const LATE_READS: &str = "phalanx_late_reads_total";
 const DENIALS: &str = "phalanx_auth_denials_total";
 /// Operator actions: `stored` in the audit trail, or only `logged`. Labels: `outcome`.
 const AUDIT_ENTRIES: &str = "phalanx_audit_entries_total";
-/// Events that were answered with 200: `handled`, or `ignored` for their type. Labels: `inbox`, `outcome`.
-const INBOX_EVENTS: &str = "phalanx_inbox_events_total";
-/// Commands: `accepted`, `rejected`, `retryable`, `repeated`, or `conflict` for a reused id or signed body. See
-/// `docs/inbox.md`. Labels: `inbox`, `outcome`.
-const INBOX_COMMANDS: &str = "phalanx_inbox_commands_total";
 /// Requests to an inbox that were answered with a problem. Labels: `inbox`, `code`.
 const INBOX_REFUSALS: &str = "phalanx_inbox_refusals_total";
 /// 1 while `/readyz` answers 200.
@@ -160,26 +155,7 @@ pub(crate) fn audit_entries(outcome: &'static str) -> Counter {
     counter!(AUDIT_ENTRIES, "outcome" => outcome)
 }
 
-pub(crate) fn describe_inbox(inbox: &'static str) {
-    describe_counter!(INBOX_EVENTS, "Events that an inbox has acknowledged");
-    describe_counter!(INBOX_COMMANDS, "Commands of an inbox, by their outcome");
-    for outcome in ["handled", "ignored"] {
-        inbox_events(inbox, outcome).increment(0);
-    }
-    for outcome in ["accepted", "rejected", "repeated", "conflict", "retryable"] {
-        inbox_commands(inbox, outcome).increment(0);
-    }
-}
-
-pub(crate) fn inbox_events(inbox: &'static str, outcome: &'static str) -> Counter {
-    counter!(INBOX_EVENTS, "inbox" => inbox, "outcome" => outcome)
-}
-
 pub(crate) fn inbox_refusals(inbox: &str, code: &'static str) -> Counter {
     describe_counter!(INBOX_REFUSALS, "Requests that an inbox has refused");
     counter!(INBOX_REFUSALS, "inbox" => inbox.to_owned(), "code" => code)
-}
-
-pub(crate) fn inbox_commands(inbox: &'static str, outcome: &'static str) -> Counter {
-    counter!(INBOX_COMMANDS, "inbox" => inbox, "outcome" => outcome)
 }

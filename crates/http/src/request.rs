@@ -13,6 +13,5 @@ pub(super) mod limits;
 pub(super) mod metadata;
 pub(super) mod query;
 pub(super) mod reasons;
-pub(super) mod time;
 pub(super) mod timer;
 pub(super) mod trace;

@@ -19,9 +19,15 @@ pub mod request_framing;
 pub mod request_values;
 mod stand_ins;
 
+use self::base::*;
 use self::cluster::*;
 use self::http::*;
 use self::net::*;
+
+#[path = "../../../crates/base/src"]
+mod base {
+    pub(crate) mod http_values;
+}
 
 #[path = "../../../crates/cluster/src"]
 mod cluster {
@@ -42,9 +48,7 @@ mod http {
         pub(crate) mod limits;
         pub(crate) mod metadata;
         pub(crate) mod query;
-        pub(crate) mod time;
         pub(crate) mod timer;
-        pub(crate) mod trace;
     }
     pub(crate) mod response {
         pub(crate) mod code;

@@ -5,8 +5,10 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use phalanx_actors::names::Position;
 
 use crate::http::request::headers::{self, CommandHeaders, ReadHeaders};
-use crate::http::request::{query, time};
+use crate::http::request::query;
 use crate::http::response::problem::Problem;
+use crate::http_values::time;
+use crate::http_values::trace::TraceParent;
 use crate::settings::values::web_origin::WebOrigin;
 
 /// The first line is a query, and the others are `name:value`.
@@ -21,7 +23,7 @@ pub fn check(input: &[u8]) {
     }
     accepted(ReadHeaders::read(&fields, |_| Ok(true)));
     accepted(headers::check_media_type(&fields));
-    if let Some(trace) = headers::trace(&fields) {
+    if let Some(trace) = TraceParent::of(&fields) {
         assert_eq!(trace.trace_id().len(), 32);
     }
     if let Some(Ok(origin)) = fields.get("origin").map(HeaderValue::to_str) {

@@ -25,6 +25,14 @@ impl Router {
         compiled.or_else(|| self.current_types().presents(kind)) == Some(true)
     }
 
+    /// Whether clients may send the aggregate a command of this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_public(&self, stream: &StreamName, command: &str) -> bool {
+        let kind = stream.aggregate_type();
+        self.with_type(kind, |it| it.commands.iter().any(|c| c.name == command)) == Some(true)
+    }
+
     /// See [`CommandModel::unique_holders`](phalanx_actors::CommandModel::unique_holders).
     #[doc(hidden)]
     pub fn unique_holders<'a>(

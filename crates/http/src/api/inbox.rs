@@ -3,15 +3,9 @@
 //! A request is authenticated, parsed and mapped as a whole before any command runs. The reply is 200 only when
 //! every command has its outcome.
 
-mod cloud_event;
-mod early;
-mod home;
-mod mapping;
+mod problems;
 pub(crate) mod refusals;
-mod registry;
-mod run;
-mod source_batch;
-mod source_message;
+mod source_inbox;
 pub(crate) mod sources;
 
 use std::time::Instant;
@@ -23,23 +17,15 @@ use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
 use phalanx_actors::runtime::inboxes::InboxDefinition;
-use schemars::JsonSchema;
-use serde::Serialize;
+use phalanx_auth::Need;
+use phalanx_inbox::{Context, InboxReply, MAX_EVENTS, MessageError, Request};
+use phalanx_net::webhook_signature;
 use serde_json::{Value, json};
 
-use self::cloud_event::{Event, Form};
-use self::mapping::{Mapped, Mapper};
-pub use self::registry::{InboxSetupError, Inboxes};
-pub use self::source_batch::connect_sources;
-use phalanx_auth::Need;
-use phalanx_base::telemetry::activity::{self, Activity};
-use phalanx_net::webhook_signature;
-
-use self::run::{CommandResult, Run};
+pub use self::source_inbox::connect_sources;
 use crate::api::app::{App, unknown_names};
 use crate::api::extract::{AppState, NoQuery, Segments};
 use crate::api::{Endpoint, access, roles};
-use crate::metrics::{describe_inbox, inbox_events};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, Reply, rendered};
@@ -55,7 +41,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     });
     let event = object(&["specversion", "source", "id", "type"], attributes);
     let mut batch = array(event.clone());
-    batch["maxItems"] = cloud_event::MAX_EVENTS.into();
+    batch["maxItems"] = MAX_EVENTS.into();
     let all = object(&["inboxes"], json!({"inboxes": array(any_object())}));
     vec![
         Endpoint::get("/v1/inboxes", list)
@@ -78,23 +64,15 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// The results of an inbox request.
-#[derive(Serialize, JsonSchema)]
-struct InboxReply {
-    /// One result per event, in order.
-    results: Vec<EventResult>,
-}
-
-/// The result of one event.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "InboxEventResult")]
-struct EventResult {
-    /// The event's id.
-    id: String,
-    /// Whether the inbox does not know the event's type, or has no use for the event.
-    ignored: bool,
-    /// The resulting commands, in order.
-    commands: Vec<CommandResult>,
+fn context(app: &App) -> Context<'_> {
+    Context {
+        router: &app.router,
+        modules: app.modules.as_deref(),
+        inboxes: &app.inboxes,
+        timeout: app.limits.request_timeout(),
+        answer_within: app.limits.answer_within(),
+        max_message_bytes: app.limits.max_body_bytes,
+    }
 }
 
 async fn list(State(app): AppState, _: NoQuery) -> Answered {
@@ -140,7 +118,7 @@ pub(crate) fn answer_handshake(app: &App, rules: &Rules, parts: &Parts, reply: &
 }
 
 fn is_known(app: &App, name: &str) -> bool {
-    app.inboxes.get(name).is_some() || app.router.current_types().inboxes().get(name).is_some()
+    app.inboxes.has(name) || app.router.current_types().inboxes().get(name).is_some()
 }
 
 async fn receive(
@@ -170,85 +148,32 @@ async fn receive(
     if signed.is_none() {
         refuse_unchecked_signature(&app, inbox, &parts)?;
     }
-    if inbox.is_of_module() {
-        describe_inbox(inbox.name);
-    }
     let principal = match signed {
         Some(_) => Some(format!("inbox:{}", inbox.name)),
         None => app.callers.principal(&parts)?,
     };
-    let run = Run::new(&app, inbox, &parts.headers, principal);
-    let mapper = Mapper {
-        inbox,
-        types: &types,
+    let request = Request {
+        headers: &parts.headers,
+        body: &body,
+        signed: signed.as_deref(),
+        principal,
     };
-    let (events, commands) = if inbox.is_plain {
-        let (event, commands) = mapper.plain(&parts.headers, &body, None)?;
-        (vec![event], commands)
-    } else {
-        let events = cloud_event::read(&parts.headers, &body, signed.is_some())?;
-        if let (Some(signed), [event]) = (&signed, &*events)
-            && event.form == Form::Binary
-            && !run.claim_signature(signed, event).await?
-        {
-            let reason =
-                "this signature was already used for a request with different `ce-` headers";
-            return Err(access::unsigned(&app, &parts, &reason));
-        }
-        let commands = run.in_time(mapper.cloud_events(&events)).await?;
-        (events, commands)
-    };
-    let outcomes = match (signed, &*events) {
-        (Some(signed), [event]) if inbox.is_plain => {
-            run.signed_webhook(&signed, event, &commands).await?
-        }
-        _ => run.all(&events, &commands).await?,
-    };
-    reply(inbox, events, &commands, outcomes)
+    match phalanx_inbox::receive(context(&app), inbox, &types, request).await {
+        Ok(reply) => rendered(&reply),
+        Err(error @ MessageError::SignatureReused) => Err(access::unsigned(&app, &parts, &error)),
+        Err(error) => Err(Box::new(error.into())),
+    }
 }
 
 /// The problem for an inbox that no code defines. It is 404, or 503 if the settings name the inbox: its module
 /// may not be deployed yet, and senders may stop retrying after a 404.
 fn missing(app: &App, name: &str) -> Problem {
-    if app.inboxes.get(name).is_some() {
+    if app.inboxes.has(name) {
         let detail = "this inbox is configured, but no module defines it; deploy the module";
         return Problem::new(Code::NotReady, detail);
     }
     let detail = "this node has no such inbox; /v1/inboxes lists them";
     Problem::new(Code::NotFound, detail)
-}
-
-fn reply(
-    inbox: &InboxDefinition,
-    events: Vec<Event>,
-    commands: &Mapped,
-    outcomes: Vec<CommandResult>,
-) -> Answered {
-    let mut outcomes = outcomes.into_iter();
-    let mut results = Vec::with_capacity(events.len());
-    for (index, event) in events.into_iter().enumerate() {
-        let count = commands.iter().filter(|(of, _)| *of == index).count();
-        let ignored = match inbox.is_typed() {
-            true => !inbox.takes(&event.attributes.event_type),
-            false => count == 0,
-        };
-        inbox_events(inbox.name, if ignored { "ignored" } else { "handled" }).increment(1);
-        if count == 0 {
-            activity::report(|| Activity {
-                kind: "inbox",
-                subject: inbox.name.to_owned(),
-                action: event.attributes.event_type.clone(),
-                outcome: "no commands".to_owned(),
-                is_failure: false,
-            });
-        }
-        results.push(EventResult {
-            id: event.attributes.id,
-            ignored,
-            commands: outcomes.by_ref().take(count).collect(),
-        });
-    }
-    rendered(&InboxReply { results })
 }
 
 /// Authenticates a request by token or by signature. In the latter case, returns the bytes that were signed. An inbox

@@ -1,18 +1,18 @@
 //! Renders a problem as the reply to a request.
 
 use http::request;
+use phalanx_base::http_values::trace::TraceParent;
 
 use super::access::{self, failures};
 use super::app::App;
 use super::query_proxy;
-use crate::request::headers;
 use crate::request::trace::new_trace_id;
 use crate::response::problem::Problem;
 use crate::response::{Content, Reply};
 
 /// The id of the request's trace, or else a new one.
 pub(crate) fn trace_id(parts: &request::Parts) -> String {
-    let trace = headers::trace(&parts.headers);
+    let trace = TraceParent::of(&parts.headers);
     trace.map_or_else(new_trace_id, |it| it.trace_id().to_owned())
 }
 

@@ -9,11 +9,12 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
 use phalanx_actors::format::idempotency;
 use phalanx_actors::request::Origin;
+use phalanx_base::http_values::time::{self, YEARS, storable_time};
+use phalanx_base::http_values::trace::TraceParent;
+use phalanx_base::http_values::{is_compressed, is_json};
 
 use super::conditions::{CommandCondition, Tags};
 use super::metadata::{self, METADATA};
-use super::time;
-use super::trace::TraceParent;
 use crate::response::problem::Problem;
 
 /// Makes retries of one command recognisable.
@@ -30,8 +31,6 @@ pub(crate) const POSITION: HeaderName = HeaderName::from_static("phalanx-positio
 pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
 /// RFC 7240.
 pub(crate) const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
-/// W3C trace context.
-pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// `Prefer: return=...`
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +115,7 @@ impl CommandHeaders {
         }
         let if_match = if_match.map(|tags| tags.within(accepts)).transpose()?;
         read.condition = CommandCondition::new(if_match.as_ref(), absent);
-        read.trace = trace(headers);
+        read.trace = TraceParent::of(headers);
         read.origin = Origin::said(principal, happened);
         if has_metadata {
             Origin::add_metadata(&mut read.origin, metadata::read(headers)?);
@@ -133,16 +132,8 @@ pub(crate) fn check_media_type(headers: &HeaderMap) -> Result<(), Problem> {
     for value in headers.get_all(CONTENT_TYPE) {
         check_json(value)?;
     }
-    check_encoding(headers)
-}
-
-/// Checks that a body is not compressed.
-///
-/// # Errors
-/// 415.
-pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
-    let mut values = headers.get_all(CONTENT_ENCODING).iter();
-    values.try_for_each(check_plain)
+    let mut encodings = headers.get_all(CONTENT_ENCODING).iter();
+    encodings.try_for_each(check_plain)
 }
 
 /// The parsed headers of a state read.
@@ -190,16 +181,6 @@ impl<'a> ReadHeaders<'a> {
             if_none_match: if_none_match.transpose()?,
         })
     }
-}
-
-/// The trace of a request: a repeated or malformed `traceparent` counts as none.
-pub(crate) fn trace(headers: &HeaderMap) -> Option<TraceParent> {
-    let mut values = headers.get_all(TRACEPARENT).iter();
-    let first = values.next()?;
-    if values.next().is_some() {
-        return None;
-    }
-    TraceParent::parse(first.as_bytes())
 }
 
 fn join_tags(
@@ -252,17 +233,6 @@ pub fn check_idempotency_key(key: &str) -> Result<(), Problem> {
     ))
 }
 
-/// The half-open range of years allowed in `Phalanx-Occurred-At`.
-const YEARS: [i64; 2] = [1900, 2200];
-
-/// Rounds a time down to the stored precision, microseconds. `None` outside [`YEARS`].
-pub(crate) fn storable_time(time: Timestamp) -> Option<Timestamp> {
-    let [first, end] = SECONDS;
-    let us = i64::try_from(time.as_nanosecond().div_euclid(1000)).ok();
-    let us = us.filter(|us| (first..end).contains(&us.div_euclid(1_000_000)))?;
-    Timestamp::from_microsecond(us).ok()
-}
-
 fn occurred_at(value: &HeaderValue) -> Result<Timestamp, Problem> {
     let read = value.to_str().ok().and_then(time::rfc3339);
     read.and_then(storable_time).ok_or_else(|| {
@@ -278,9 +248,6 @@ fn occurred_at(value: &HeaderValue) -> Result<Timestamp, Problem> {
     })
 }
 
-/// [`YEARS`] in seconds since the Unix epoch.
-const SECONDS: [i64; 2] = [-2_208_988_800, 7_258_118_400];
-
 fn check_json(value: &HeaderValue) -> Result<(), Problem> {
     if value.as_bytes() == b"application/json" || is_json(value.as_bytes()) {
         return Ok(());
@@ -293,29 +260,16 @@ fn check_json(value: &HeaderValue) -> Result<(), Problem> {
 }
 
 fn check_plain(value: &HeaderValue) -> Result<(), Problem> {
-    let value = value.as_bytes().trim_ascii();
-    if value.is_empty() || value.eq_ignore_ascii_case(b"identity") {
-        return Ok(());
+    match is_compressed(value) {
+        true => Err(compressed()),
+        false => Ok(()),
     }
-    Err(Problem::media(
-        ACCEPT_ENCODING,
-        "identity",
-        "compressed bodies are not accepted; send the JSON as it is",
-    ))
 }
 
-/// `application/json` or `application/*+json`, with any parameters.
-pub(crate) fn is_json(value: &[u8]) -> bool {
-    let essence = value.split(|b| *b == b';').next().unwrap_or_default();
-    let essence = essence.trim_ascii().to_ascii_lowercase();
-    let Some(subtype) = essence.strip_prefix(b"application/") else {
-        return false;
-    };
-    let token = |b: &u8| b.is_ascii_alphanumeric() || b"!#$&^_.+-".contains(b);
-    let suffixed = subtype
-        .strip_suffix(b"+json")
-        .is_some_and(|head| !head.is_empty() && head.iter().all(token));
-    subtype == b"json" || suffixed
+/// The 415 for a compressed body.
+pub(crate) fn compressed() -> Problem {
+    let detail = "compressed bodies are not accepted; send the JSON as it is";
+    Problem::media(ACCEPT_ENCODING, "identity", detail)
 }
 
 /// The first `return` preference that we know; others are ignored, as RFC 7240 says.

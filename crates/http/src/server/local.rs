@@ -11,6 +11,7 @@ use http::{Request, StatusCode};
 use phalanx_actors::names::{InvalidId, Position, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest, StateView};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
+use phalanx_base::http_values::trace::TRACEPARENT;
 use phalanx_cluster::effects::outcome::Settlement;
 use phalanx_projection::{Freshness, SqlQuery, SqlRows};
 use tokio::time::{Instant, timeout};
@@ -18,14 +19,13 @@ use tower_service::Service as _;
 
 use super::router;
 use crate::api::access::failures;
-use crate::api::aggregates::{command, erasure, holder, state, transaction};
+use crate::api::aggregates::{erasure, holder, state, transaction};
 use crate::api::app::App;
 use crate::api::app::unknown_names::unless_behind;
 use crate::api::effects::wait;
 use crate::api::query_proxy::{InProcess, MAX_ANSWER};
 use crate::api::timeline::{inherited, mode};
 use crate::api::{roles, sql, views};
-use crate::request::headers::TRACEPARENT;
 use crate::request::trace::current_traceparent;
 use crate::response::answers::timed_out;
 use crate::response::code::Code;
@@ -119,7 +119,7 @@ impl LocalApi {
         self.require_type(stream.aggregate_type()).await?;
         self.check_size("command", &request.body)?;
         let (types, kind) = (app.router.compiled_types(), stream.aggregate_type());
-        request.is_internal = !command::is_public(app, &stream, &request.command)
+        request.is_internal = !app.router.is_public(&stream, &request.command)
             || types.has_hidden_field(kind, &request.command, &request.body);
         request.traceparent = current_traceparent();
         let (limit, within) = (app.limits.request_timeout(), app.limits.answer_within());

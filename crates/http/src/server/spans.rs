@@ -1,10 +1,10 @@
 //! The server span of a request, by OpenTelemetry's semantic conventions for HTTP.
 
 use http::{HeaderValue, Method, StatusCode, Version, request};
+use phalanx_base::http_values::trace::{TRACEPARENT, TraceParent};
 use phalanx_base::telemetry::trace::{Span, SpanKind, TraceContext};
 
 use crate::api::app::App;
-use crate::request::headers::{self, TRACEPARENT};
 
 /// Longer paths are truncated, to bound the memory of queued spans.
 const MAX_PATH_CHARS: usize = 512;
@@ -33,7 +33,7 @@ pub(super) fn start_always(
     parts: &mut request::Parts,
 ) -> Option<Span> {
     let tracer = app.router.tracer()?;
-    let parent = headers::trace(&parts.headers).and_then(|it| TraceContext::parse(it.as_str()));
+    let parent = TraceParent::of(&parts.headers).and_then(|it| TraceContext::parse(it.as_str()));
     let known = KNOWN_METHODS.iter().find(|(it, _)| *it == parts.method);
     let method = known.map(|(_, name)| *name);
     let verb = method.unwrap_or("HTTP");

@@ -454,15 +454,9 @@ pub(crate) fn is_unknown(
     }
 }
 
-/// Whether HTTP clients may send the aggregate a command of this name.
-pub(crate) fn is_public(app: &App, stream: &StreamName, name: &str) -> bool {
-    let kind = stream.aggregate_type();
-    (app.router).with_type(kind, |it| it.commands.iter().any(|c| c.name == name)) == Some(true)
-}
-
 /// Checks that clients may send the aggregate a command of this name.
 pub(crate) fn check_name(app: &App, stream: &StreamName, name: &str) -> Result<(), Problem> {
-    if is_public(app, stream, name) {
+    if app.router.is_public(stream, name) {
         return Ok(());
     }
     let detail = format!("{} has no such command", stream.aggregate_type());

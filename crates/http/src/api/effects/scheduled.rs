@@ -17,6 +17,7 @@ use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin};
 use phalanx_auth::Need;
+use phalanx_base::http_values::time;
 use phalanx_base::util::duration;
 use phalanx_cluster::effects::client::{Cursor, Listing};
 use phalanx_cluster::effects::schedule::{
@@ -35,7 +36,7 @@ use crate::api::app::App;
 use crate::api::extract::{AppState, Segments};
 use crate::api::segments::decode;
 use crate::request::headers::IDEMPOTENT_REPLAY;
-use crate::request::{query, time};
+use crate::request::query;
 use crate::response::answers::{refusal, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;

@@ -13,6 +13,7 @@ use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::FeedCursor;
+use phalanx_base::http_values::time;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -22,7 +23,7 @@ use super::selection::Selection;
 use crate::api::app::App;
 use crate::api::export;
 use crate::api::positions::require_resumable;
-use crate::request::{query, time};
+use crate::request::query;
 use crate::response::problem::Problem;
 use crate::routes::operation::{self, array, nullable_string, object, string};
 

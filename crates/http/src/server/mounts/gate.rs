@@ -16,6 +16,7 @@ use http::request::Parts;
 use http::{Method, StatusCode, Version};
 use parking_lot::RwLock;
 use phalanx_actors::runtime::model::shutting_down;
+use phalanx_base::http_values::trace::TraceParent;
 use phalanx_base::telemetry::user_code::{Failure, Monitor};
 use tokio::sync::{Semaphore, watch};
 
@@ -25,7 +26,6 @@ use crate::api::{access, body};
 use crate::metrics::RouteMetrics;
 use crate::request::caller::NamedByProxy;
 use crate::request::connection_state::ConnectionState;
-use crate::request::headers;
 use crate::request::trace::TRACEPARENT;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -227,7 +227,7 @@ impl Gate {
         if *closed.borrow() {
             return Err(Box::new(shutting_down().into()));
         }
-        let trace = headers::trace(request.headers()).map(|it| it.as_str().into());
+        let trace = TraceParent::of(request.headers()).map(|it| it.as_str().into());
         let handler = Box::pin(async move {
             let response = next.run(request).await;
             collect(response).await

@@ -18,7 +18,7 @@ import { CROSS_PARTITION } from "./transactions.js";
 /** @typedef {import("./agenda.js").Cause} Cause */
 /** @typedef {import("../../../runtime/inboxes.js").InboxSend} InboxSend */
 
-/** The headers that a node hides from an inbox's `map` function, as in `crates/http/src/api/inbox/mapping.rs`. */
+/** The headers that a node hides from an inbox's `map` function, as in `crates/inbox/src/mapping.rs`. */
 const CREDENTIALS = /authorization|cookie|signature|hmac|token|secret|password|jwt|api-?key/;
 const RETRYABLE = "retryable-rejection";
 const CONFLICT = "event-conflict";
@@ -155,7 +155,7 @@ export class Inboxes {
   }
 
   /**
-   * Whether an aggregate without events can have given the rejection, as in `crates/http/src/api/inbox/early.rs`.
+   * Whether an aggregate without events can have given the rejection, as in `crates/inbox/src/early.rs`.
    * @param {InboxSend} sent
    * @param {string} code
    * @param {number} now

@@ -1,4 +1,4 @@
-// Builds the record that a source hands to an inbox, as `crates/http/src/api/inbox/source_message.rs` does.
+// Builds the record that a source hands to an inbox, as `crates/inbox/src/source_message.rs` does.
 
 import { TextDecoder, TextEncoder } from "node:util";
 

@@ -12,6 +12,7 @@ use http::{StatusCode, request};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::CommandRequest;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
+use phalanx_base::http_values::trace::TraceParent;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::sync::{Semaphore, SetOnce};
@@ -20,7 +21,7 @@ use super::{ItemResult, Run};
 use crate::api::access;
 use crate::api::aggregates::transaction::{self, Options};
 use crate::api::problem_reply::problem_reply;
-use crate::request::headers::{self, CommandHeaders, IDEMPOTENT_REPLAY};
+use crate::request::headers::{CommandHeaders, IDEMPOTENT_REPLAY};
 use crate::response::answers::timed_out;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -223,7 +224,7 @@ async fn run(
     } = admitted?;
     let headers = CommandHeaders {
         prefer: batch.headers.prefer,
-        trace: headers::trace(&batch.parts.headers),
+        trace: TraceParent::of(&batch.parts.headers),
         ..batch.item_headers(key, None, item.occurred_at.as_deref(), item.metadata)?
     };
     let parts = parts.as_deref().unwrap_or(batch.parts);

@@ -5,12 +5,12 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::request::Answer;
 use phalanx_actors::unique::VALUE_TAKEN;
 
-use crate::api::app::App;
-use crate::response::problem::Problem;
+use crate::Context;
+use crate::error::MessageError;
 
 /// The rejections that the aggregate's own rules can give.
-pub(super) fn codes_of(app: &App, target: &StreamName) -> Vec<String> {
-    let codes = app.router.with_type(target.aggregate_type(), |it| {
+pub(crate) fn codes_of(node: Context<'_>, target: &StreamName) -> Vec<String> {
+    let codes = node.router.with_type(target.aggregate_type(), |it| {
         let names = it.rejections.iter().map(|it| it.name.clone());
         names.filter(|it| it != VALUE_TAKEN).collect()
     });
@@ -18,16 +18,15 @@ pub(super) fn codes_of(app: &App, target: &StreamName) -> Vec<String> {
 }
 
 /// Whether one of the `targets` can give the rejection `code`, and has no events.
-pub(super) async fn is_early(
-    app: &App,
+pub(crate) async fn is_early(
+    node: Context<'_>,
     targets: &[StreamName],
     code: &str,
-) -> Result<bool, Box<Problem>> {
+) -> Result<bool, MessageError> {
     for target in targets {
-        if codes_of(app, target).iter().any(|it| it == code) {
-            let (read, _) =
-                Box::pin(app.router.read_fresh(target, app.limits.answer_within())).await;
-            if matches!(read.map_err(Problem::from)?, Answer::NotFound) {
+        if codes_of(node, target).iter().any(|it| it == code) {
+            let (read, _) = Box::pin(node.router.read_fresh(target, node.answer_within)).await;
+            if matches!(read?, Answer::NotFound) {
                 return Ok(true);
             }
         }

@@ -13,33 +13,29 @@ use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::format::lasting::{Outcome, REMAPPED_CODE};
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::request::{Answer, CommandRequest, Origin};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Origin};
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition};
+use phalanx_base::http_values::time::{rfc3339, storable_time};
+use phalanx_base::http_values::trace::TraceParent;
 use phalanx_base::telemetry::activity::{self, Activity};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::cloud_event::Event;
-use super::{early, home};
-use crate::api::access::failures::ANY_TYPE;
-use crate::api::aggregates::command::{Command, is_public};
-use crate::api::app::App;
-use crate::api::effects::batch::CONCURRENT_AGGREGATES;
+use crate::Context;
+use crate::cloud_event::Event;
+use crate::error::MessageError;
 use crate::metrics::inbox_commands;
-use crate::request::headers;
-use crate::request::time::rfc3339;
-use crate::request::trace::TraceParent;
-use crate::response::answers::{refusal, timed_out};
-use crate::response::code::Code;
-use crate::response::problem::Problem;
+use crate::{early, home};
 
+/// The most aggregates whose commands one request or batch runs concurrently.
+pub(crate) const CONCURRENT_AGGREGATES: usize = 128;
 const REPEATED: &str = "repeated";
 
 /// The outcome of one command.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "InboxCommandResult")]
-pub(super) struct CommandResult {
+pub(crate) struct CommandResult {
     /// The target's type. For a transaction, this is the type of its first aggregate, or `_transaction` if the
     /// transaction follows a `repeated` command.
     aggregate_type: String,
@@ -57,7 +53,7 @@ pub(super) struct CommandResult {
 }
 
 impl CommandResult {
-    pub(super) fn stored_at(&self) -> Option<Position> {
+    pub(crate) fn stored_at(&self) -> Option<Position> {
         self.position.as_ref()?.parse().ok()
     }
 
@@ -75,8 +71,8 @@ impl CommandResult {
 }
 
 /// The context shared by a request's commands.
-pub(super) struct Run<'a> {
-    app: &'a App,
+pub(crate) struct Run<'a> {
+    node: Context<'a>,
     inbox: &'a InboxDefinition,
     headers: &'a HeaderMap,
     principal: Option<String>,
@@ -84,60 +80,68 @@ pub(super) struct Run<'a> {
 }
 
 /// A command with its index in the request, and its event.
-pub(super) type Step<'a> = (usize, &'a Event, &'a InboxCommand);
-type Finished = (usize, Result<CommandResult, Box<Problem>>);
+pub(crate) type Step<'a> = (usize, &'a Event, &'a InboxCommand);
+type Finished = (usize, Result<CommandResult, MessageError>);
 
 impl<'a> Run<'a> {
-    pub(super) fn new(
-        app: &'a App,
+    pub(crate) fn new(
+        node: Context<'a>,
         inbox: &'a InboxDefinition,
         headers: &'a HeaderMap,
         principal: Option<String>,
     ) -> Self {
         Self {
-            app,
+            node,
             inbox,
             headers,
             principal,
-            deadline: Instant::now() + app.limits.answer_within(),
+            deadline: Instant::now() + node.answer_within,
         }
     }
 
     /// Applies the request's deadline to work that stores nothing.
-    pub(super) async fn in_time<T>(
+    pub(crate) async fn in_time<T>(
         &self,
-        work: impl Future<Output = Result<T, Box<Problem>>>,
-    ) -> Result<T, Box<Problem>> {
+        work: impl Future<Output = Result<T, MessageError>>,
+    ) -> Result<T, MessageError> {
         let done = tokio::time::timeout_at(self.deadline, work).await;
-        done.map_err(|_| timed_out(false, self.app.limits.request_timeout()))?
+        done.map_err(|_| self.timed_out(false))?
+    }
+
+    fn timed_out(&self, may_be_stored: bool) -> MessageError {
+        MessageError::TimedOut {
+            may_be_stored,
+            limit: self.node.timeout,
+        }
     }
 
     /// Records which event attributes came with a signed payload. Returns `false` if the payload came with different
     /// attributes before. Attributes may be in unsigned headers, so without this check anyone who saw the request
     /// could replay it under another event id.
-    pub(super) async fn claim_signature(
+    pub(crate) async fn claim_signature(
         &self,
         signed: &[u8],
         event: &Event,
-    ) -> Result<bool, Box<Problem>> {
+    ) -> Result<bool, MessageError> {
         let claim = self.inbox.signature_claim(signed, &event.attributes);
-        let (target, claim) = claim.map_err(|it| Problem::new(Code::Internal, it.to_string()))?;
+        let (target, claim) =
+            claim.map_err(|it| Failure::new(FailureKind::Internal, it.to_string()))?;
         let claim = self.request(event, &claim, None);
         match self.send(&target, claim).await? {
             Answer::Accepted(_) => Ok(true),
             Answer::Rejected { .. } => Ok(false),
-            other => Err(Box::new(refusal(other))),
+            other => Err(other.into()),
         }
     }
 
     /// Like [`Self::all`], but guards against replay attacks. If the `signed` bytes have already produced the same
     /// kinds of commands under another event id, runs nothing, and fails with a conflict.
-    pub(super) async fn signed_webhook(
+    pub(crate) async fn signed_webhook(
         &self,
         signed: &[u8],
         event: &Event,
         commands: &[(usize, InboxCommand)],
-    ) -> Result<Vec<CommandResult>, Box<Problem>> {
+    ) -> Result<Vec<CommandResult>, MessageError> {
         // Include the command names in the replay check, because a provider may send the same body under two topics
         // that only a header tells apart. Stored records depend on this encoding, so never change it.
         let kinds = commands
@@ -154,7 +158,7 @@ impl<'a> Run<'a> {
     }
 
     /// Counts and logs an event that contradicts an earlier one.
-    fn conflict(&self, event: &Event, detail: &str) -> Box<Problem> {
+    fn conflict(&self, event: &Event, detail: &'static str) -> MessageError {
         inbox_commands(self.inbox.name, "conflict").increment(1);
         phalanx_base::warn!(
             inbox = self.inbox.name,
@@ -163,16 +167,16 @@ impl<'a> Run<'a> {
             detail,
             "an event conflicts with an earlier one"
         );
-        Box::new(Problem::new(Code::EventConflict, detail.to_owned()))
+        MessageError::Conflict(detail)
     }
 
     /// Runs all commands, and returns their outcomes in order or the first failure. Each command carries its
     /// event's index.
-    pub(super) async fn all(
+    pub(crate) async fn all(
         &self,
         events: &[Event],
         commands: &[(usize, InboxCommand)],
-    ) -> Result<Vec<CommandResult>, Box<Problem>> {
+    ) -> Result<Vec<CommandResult>, MessageError> {
         // A transaction may touch the target of any other command, so if there is one, run all commands serially.
         let is_concurrent = commands
             .iter()
@@ -194,15 +198,19 @@ impl<'a> Run<'a> {
         let is_unknown = |(_, it): &Finished| it.as_ref().is_err_and(|it| it.may_be_applied());
         let may_be_applied = done > 0 || finished.iter().any(is_unknown);
         let results: Result<_, _> = finished.into_iter().map(|(_, result)| result).collect();
-        results.map_err(|problem| match may_be_applied {
-            true => Box::new(partly_done(*problem, done, commands.len())),
-            false => problem,
+        results.map_err(|error| match may_be_applied {
+            true => MessageError::PartlyDone {
+                done,
+                all: commands.len(),
+                source: Box::new(error),
+            },
+            false => error,
         })
     }
 
     /// Runs commands one after another, and stops at the first that fails without a final outcome. A stored
     /// rejection is an outcome, and does not stop the rest.
-    pub(super) async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
+    pub(crate) async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
         let mut finished = Vec::with_capacity(steps.len());
         // If an event's mapping has changed, skip its remaining commands. Those that already ran may now have other
         // idempotency keys, and would be applied twice.
@@ -216,7 +224,7 @@ impl<'a> Run<'a> {
                 remapped = Some(event);
             }
             let has_failed = result.is_err();
-            finished.push((index, result.map_err(|it| failed(event, command, *it))));
+            finished.push((index, result.map_err(|it| failed(event, command, it))));
             if has_failed {
                 break;
             }
@@ -230,10 +238,10 @@ impl<'a> Run<'a> {
         result
     }
 
-    async fn one(&self, event: &Event, sent: &InboxCommand) -> Result<CommandResult, Box<Problem>> {
+    async fn one(&self, event: &Event, sent: &InboxCommand) -> Result<CommandResult, MessageError> {
         let mut sent = Cow::Borrowed(sent);
         if let Some(name) = sent.command.transaction() {
-            let found = Box::pin(home::find(self.app, &sent, name));
+            let found = Box::pin(home::find(self.node, &sent, name));
             let home = self.in_time(found).await?;
             sent.to_mut().target = home;
         }
@@ -242,7 +250,7 @@ impl<'a> Run<'a> {
         let mut stored = Vec::new();
         match self.decide(event, sent).await {
             Ok(Answer::Accepted(reply)) => {
-                let outcome = Outcome::of(&reply).map_err(Problem::from)?;
+                let outcome = Outcome::of(&reply)?;
                 stored = outcome.events;
                 result.replayed = reply.replayed;
                 result.position = Some(outcome.position.to_string());
@@ -261,19 +269,17 @@ impl<'a> Run<'a> {
             Ok(Answer::Rejected { code, .. }) if code == REMAPPED_CODE => {}
             Ok(Answer::Rejected { code, .. }) => {
                 inbox_commands(self.inbox.name, "retryable").increment(1);
-                let detail = format!("rejected with `{code}`, but a retry may succeed");
-                let problem = Problem::new(Code::RetryableRejection, detail);
-                return Err(Box::new(problem.with("rejection", code)));
+                return Err(MessageError::Retryable { code });
             }
-            Ok(other) => return Err(Box::new(refusal(other))),
+            Ok(other) => return Err(other.into()),
             // Report an erased target as a rejection. Erasure is permanent, so an error would only make the sender
             // retry in vain.
-            Err(problem) if problem.code() == Code::AggregateErased => {
+            Err(MessageError::Failed(failure)) if failure.is_erased() => {
                 result.outcome = "rejected";
                 result.rejection = Some(ERASED_CODE.to_owned());
                 result.replayed = false;
             }
-            Err(problem) => return Err(problem),
+            Err(error) => return Err(error),
         }
         self.report(event, sent, &result, &stored);
         Ok(result)
@@ -281,13 +287,13 @@ impl<'a> Run<'a> {
 
     /// Submits the command. A final rejection is stored as a receipt, and so is returned inside
     /// `Answer::Accepted`. A retryable rejection is not stored, and is returned as [`Answer::Rejected`].
-    async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, Box<Problem>> {
-        let mut retryable = self.app.inboxes.retryable(self.inbox.name).to_vec();
+    async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, MessageError> {
+        let mut retryable = self.node.inboxes.retryable(self.inbox.name).to_vec();
         retryable.extend(sent.retryable.iter().flatten().cloned());
         if sent.retryable.is_none() {
             // Store no rejection until it is known whether its aggregate has events.
-            let targets = targets(self.app, sent);
-            let codes = targets.iter().flat_map(|it| early::codes_of(self.app, it));
+            let targets = targets(self.node, sent);
+            let codes = targets.iter().flat_map(|it| early::codes_of(self.node, it));
             let all = codes.chain(retryable.iter().cloned()).collect();
             let answer = self.submit(event, sent, all).await?;
             let Answer::Rejected { code, .. } = &answer else {
@@ -296,7 +302,7 @@ impl<'a> Run<'a> {
             if code == REMAPPED_CODE
                 || retryable.contains(code)
                 || self
-                    .in_time(early::is_early(self.app, &targets, code))
+                    .in_time(early::is_early(self.node, &targets, code))
                     .await?
             {
                 return Ok(answer);
@@ -310,11 +316,12 @@ impl<'a> Run<'a> {
         event: &Event,
         sent: &InboxCommand,
         retryable: Vec<String>,
-    ) -> Result<Answer, Box<Problem>> {
+    ) -> Result<Answer, MessageError> {
         let request = self.request(event, &sent.command, Some(sent.key.clone()));
         let mut request = (request.with_metadata(sent.metadata.clone())).lasting(None, None);
         request.is_internal = sent.command.transaction().is_some()
-            || (!self.inbox.is_typed() && !is_public(self.app, &sent.target, &sent.command.name));
+            || (!self.inbox.is_typed()
+                && !self.node.router.is_public(&sent.target, &sent.command.name));
         let request = request.mapped(retryable, Some(sent.event_checksum));
         self.send(&sent.target, request).await
     }
@@ -366,17 +373,14 @@ impl<'a> Run<'a> {
 
     fn request(&self, event: &Event, command: &JsonCommand, key: Option<String>) -> CommandRequest {
         let extension = |name: &str| event.attributes.extensions.get(name);
-        let trace = headers::trace(self.headers)
+        let trace = TraceParent::of(self.headers)
             .or_else(|| TraceParent::parse(extension("traceparent")?.as_bytes()));
         let occurred_at = extension("occurredat").and_then(|text| rfc3339(text));
         let occurred_at = occurred_at.or(event.attributes.time);
         CommandRequest {
             idempotency_key: key,
             traceparent: trace.map(|trace| trace.as_str().into()),
-            origin: Origin::said(
-                self.principal.clone(),
-                occurred_at.and_then(headers::storable_time),
-            ),
+            origin: Origin::said(self.principal.clone(), occurred_at.and_then(storable_time)),
             ..CommandRequest::new(command.name.clone(), command.body.clone())
         }
     }
@@ -385,25 +389,25 @@ impl<'a> Run<'a> {
         &self,
         target: &StreamName,
         request: CommandRequest,
-    ) -> Result<Answer, Box<Problem>> {
-        let command = Command {
-            stream: target.clone(),
-            request,
-            others: Vec::new(),
-            is_unknown: false,
-        };
-        let answer = command.route_by(self.app, self.deadline).await?;
-        answer.map_err(|error| Box::new(error.into()))
+    ) -> Result<Answer, MessageError> {
+        let within = self.deadline.saturating_duration_since(Instant::now());
+        if within.is_zero() {
+            return Err(self.timed_out(false));
+        }
+        let end = self.deadline + (self.node.timeout - self.node.answer_within);
+        let answer = self.node.router.submit(target, &request, within);
+        let answer = tokio::time::timeout_at(end, answer).await;
+        Ok(answer.map_err(|_| self.timed_out(true))??)
     }
 }
 
 /// The aggregates that decide the command. A transaction that cannot be prepared has none.
-pub(super) fn targets(app: &App, sent: &InboxCommand) -> Vec<StreamName> {
+pub(crate) fn targets(node: Context<'_>, sent: &InboxCommand) -> Vec<StreamName> {
     let Some(name) = sent.command.transaction() else {
         return vec![sent.target.clone()];
     };
-    let (types, body) = (app.router.current_types(), sent.command.body.as_bytes());
-    let participants = types.participants(Some(name), body, app.router.layout());
+    let (types, body) = (node.router.current_types(), sent.command.body.as_bytes());
+    let participants = types.participants(Some(name), body, node.router.layout());
     participants.unwrap_or_default()
 }
 
@@ -412,38 +416,12 @@ fn for_log(text: &str) -> &str {
     text.get(..text.floor_char_boundary(256)).unwrap_or(text)
 }
 
-/// Names the failed command in a problem, and adapts the problem for the sender.
-fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> {
-    let (name, target) = (&sent.command.name, &sent.target);
-    let kind = sent
-        .command
-        .transaction()
-        .map_or(target.aggregate_type(), |_| ANY_TYPE);
-    let problem = problem
-        .involving([kind])
-        .and(&match sent.command.transaction() {
-            Some(name) => format!("the failed transaction is `{name}`"),
-            None => format!("the failed command is `{name}` for {target}"),
-        });
-    Box::new(match problem.code() {
-        // Point at the event's data. The original `pointer` refers to the command's body, which the sender never saw.
-        Code::MalformedBody => problem.with("pointer", event.form.data_pointer()),
-        // The shard's leader runs older code. Answer 503, because senders give up on a 404.
-        Code::UnknownCommand | Code::UnknownAggregateType | Code::UnknownTransaction => {
-            Problem::new(Code::NotReady, problem.detail().to_owned())
-        }
-        _ => problem,
-    })
-}
-
-/// Adapts a problem for a request whose commands were partly applied. A retryable problem becomes a 504, because a
-/// 503 promises that nothing was applied.
-fn partly_done(problem: Problem, done: usize, all: usize) -> Problem {
-    let problem = problem.and(&format!(
-        "{done} of {all} commands of this request have completed"
-    ));
-    match problem.is_retryable() {
-        true => Problem::new(Code::OutcomeUnknown, problem.detail().to_owned()),
-        false => problem.outcome_unknown(),
+fn failed(event: &Event, sent: &InboxCommand, error: MessageError) -> MessageError {
+    MessageError::InCommand {
+        name: sent.command.name.clone(),
+        target: sent.target.clone(),
+        transaction: sent.command.transaction().map(str::to_owned),
+        data_pointer: event.form.data_pointer(),
+        source: Box::new(error),
     }
 }

@@ -8,18 +8,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
 use http::HeaderMap;
-use http::header::{ACCEPT, CONTENT_TYPE};
+use http::header::CONTENT_TYPE;
 use percent_encoding::percent_decode_str;
 use phalanx_actors::format::{idempotency, variant};
 use phalanx_actors::inbox::Attributes;
+use phalanx_base::http_values::{is_json, time};
 use serde_json::value::RawValue;
 
-use crate::request::{headers, time};
-use crate::response::code::Code;
-use crate::response::problem::Problem;
+use crate::error::InvalidMessage;
 
 /// The most events in one batch.
-pub(super) const MAX_EVENTS: usize = 1000;
+pub const MAX_EVENTS: usize = 1000;
 const HEADER_PREFIX: &str = "ce-";
 const MEDIA_TYPES: &str =
     "application/cloudevents+json, application/cloudevents-batch+json, application/json";
@@ -28,7 +27,7 @@ const NO_DATA: Bytes = Bytes::from_static(b"{}");
 
 /// How an event was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(crate) enum Form {
     /// The body is the event.
     Structured,
     /// The body is the data, and the attributes are headers.
@@ -40,17 +39,17 @@ pub(super) enum Form {
 }
 
 #[derive(Debug)]
-pub(super) struct Event {
-    pub(super) form: Form,
-    pub(super) attributes: Attributes,
+pub(crate) struct Event {
+    pub(crate) form: Form,
+    pub(crate) attributes: Attributes,
     /// The event's data as JSON, or why it is invalid. That error is reported only if the inbox handles the
     /// event's type.
-    pub(super) data: Result<Bytes, Box<Problem>>,
+    pub(crate) data: Result<Bytes, InvalidMessage>,
 }
 
 impl Event {
     /// An event whose attributes are not known until the inbox has read it.
-    pub(super) fn plain() -> Self {
+    pub(crate) fn plain() -> Self {
         Self {
             form: Form::Plain,
             attributes: Attributes::new("", "", ""),
@@ -68,46 +67,49 @@ impl Form {
     }
 
     /// The JSON pointer to the event's data.
-    pub(super) fn data_pointer(self) -> String {
+    pub(crate) fn data_pointer(self) -> String {
         match self {
             Self::Binary | Self::Plain => String::new(),
             Self::Structured | Self::Batch(_) => self.pointer() + "/data",
         }
     }
 
-    /// The problem for an invalid attribute, with its header name or JSON pointer.
-    fn invalid(self, attribute: &str, rule: &str) -> Box<Problem> {
+    /// The error for an invalid attribute, with its header name or JSON pointer.
+    fn invalid(self, attribute: &str, rule: &str) -> InvalidMessage {
         if self == Self::Binary {
             let header = format!("{HEADER_PREFIX}{attribute}");
-            let problem = Problem::new(Code::InvalidHeader, format!("`{header}` {rule}"));
-            return Box::new(problem.with("header", header));
+            let detail = format!("`{header}` {rule}");
+            return InvalidMessage::Header { header, detail };
         }
         let pointer = format!("{}/{attribute}", self.pointer());
         malformed(pointer, format!("the CloudEvent's `{attribute}` {rule}"))
     }
 }
 
-fn malformed(pointer: String, detail: String) -> Box<Problem> {
-    Box::new(Problem::new(Code::MalformedBody, detail).with("pointer", pointer))
+fn malformed(pointer: String, detail: String) -> InvalidMessage {
+    InvalidMessage::Body { pointer, detail }
 }
 
 /// Whether the headers hold the event's attributes.
-pub(super) fn is_binary(headers: &HeaderMap) -> bool {
+pub(crate) fn is_binary(headers: &HeaderMap) -> bool {
     let media_type = headers.get(CONTENT_TYPE).map(|value| value.as_bytes());
     let media_type = media_type.unwrap_or_default().to_ascii_lowercase();
     !media_type.starts_with(b"application/cloudevents")
         && (headers.keys()).any(|name| name.as_str().starts_with(HEADER_PREFIX))
 }
 
-pub(super) fn read(
+pub(crate) fn read(
     headers: &HeaderMap,
     body: &Bytes,
     is_signed: bool,
-) -> Result<Vec<Event>, Box<Problem>> {
-    headers::check_encoding(headers)?;
+) -> Result<Vec<Event>, InvalidMessage> {
+    InvalidMessage::check_encoding(headers)?;
     let media_type = headers.get(CONTENT_TYPE).map(|value| value.as_bytes());
-    let is_json = media_type.is_none_or(headers::is_json);
-    let not_json = |detail| Box::new(Problem::media(ACCEPT, MEDIA_TYPES, detail));
+    let is_json = media_type.is_none_or(is_json);
+    let not_json = |detail| InvalidMessage::MediaType {
+        accepted: MEDIA_TYPES,
+        detail,
+    };
     if !is_binary(headers) {
         return match is_json {
             true => structured(body),
@@ -131,7 +133,7 @@ pub(super) fn read(
     }])
 }
 
-fn header_values(headers: &HeaderMap) -> Result<BTreeMap<String, String>, Box<Problem>> {
+fn header_values(headers: &HeaderMap) -> Result<BTreeMap<String, String>, InvalidMessage> {
     let mut values = BTreeMap::new();
     for (name, value) in headers {
         let Some(name) = name.as_str().strip_prefix(HEADER_PREFIX) else {
@@ -152,7 +154,7 @@ fn header_values(headers: &HeaderMap) -> Result<BTreeMap<String, String>, Box<Pr
 }
 
 /// One event or a batch, whichever the body is.
-fn structured(body: &[u8]) -> Result<Vec<Event>, Box<Problem>> {
+fn structured(body: &[u8]) -> Result<Vec<Event>, InvalidMessage> {
     let text = variant::as_utf8(body);
     if text.trim_ascii_start().first() != Some(&b'[') {
         return Ok(vec![event(Form::Structured, &text)?]);
@@ -162,7 +164,7 @@ fn structured(body: &[u8]) -> Result<Vec<Event>, Box<Problem>> {
     if batch.len() > MAX_EVENTS {
         let count = batch.len();
         let detail = format!("the batch has {count} events; at most {MAX_EVENTS} are allowed");
-        return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
+        return Err(InvalidMessage::TooLarge(detail));
     }
     let events = batch.iter().enumerate();
     events
@@ -170,7 +172,7 @@ fn structured(body: &[u8]) -> Result<Vec<Event>, Box<Problem>> {
         .collect()
 }
 
-fn event(form: Form, json: &[u8]) -> Result<Event, Box<Problem>> {
+fn event(form: Form, json: &[u8]) -> Result<Event, InvalidMessage> {
     if json.trim_ascii_start().first() != Some(&b'{') {
         let detail = "a CloudEvent must be a JSON object".to_owned();
         return Err(malformed(form.pointer(), detail));
@@ -213,7 +215,7 @@ fn base64(encoded: &RawValue) -> Option<Bytes> {
 fn attributes(
     form: Form,
     mut values: BTreeMap<String, String>,
-) -> Result<Attributes, Box<Problem>> {
+) -> Result<Attributes, InvalidMessage> {
     values.retain(|name, value| !value.trim().is_empty() && name != "datacontenttype");
     let mut required = |name: &str| {
         let value = values.remove(name);

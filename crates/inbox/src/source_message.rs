@@ -4,46 +4,55 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
-use phalanx_actors::evolution::needs_newer_build;
 use phalanx_actors::names::StreamName;
 use phalanx_outbox::{Lane, MessageOutcome, SourceMessage};
-use serde_json::Value;
 
-use super::cloud_event::{self, Event};
-use super::mapping::{Mapped, Mapper};
-use super::run;
-use crate::api::app::App;
-use crate::response::code::Code;
-use crate::response::problem::Problem;
+use crate::Context;
+use crate::cloud_event::{self, Event};
+use crate::error::{InvalidMessage, MessageError};
+use crate::mapping::{Mapped, Mapper};
+use crate::run;
 
 /// The characters that have a special meaning in a `ce-` header of HTTP.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'"').add(b' ');
 
+/// An error in the words of the API.
+pub struct Explanation {
+    /// The problem code.
+    pub code: &'static str,
+    /// As much of the error's text as an operator may see.
+    pub detail: String,
+}
+
+pub type Explain<'a> = &'a (dyn Fn(MessageError) -> Explanation + Sync);
+
 #[derive(Default)]
-pub(super) struct MappedMessage {
-    pub(super) headers: HeaderMap,
-    pub(super) events: Vec<Event>,
-    pub(super) commands: Mapped,
+pub(crate) struct MappedMessage {
+    pub(crate) headers: HeaderMap,
+    pub(crate) events: Vec<Event>,
+    pub(crate) commands: Mapped,
 }
 
 impl MappedMessage {
     /// The aggregates that its commands and transactions concern.
-    pub(super) fn targets(&self, app: &App) -> Vec<StreamName> {
+    pub(crate) fn targets(&self, node: Context<'_>) -> Vec<StreamName> {
         let commands = self.commands.iter();
-        commands.flat_map(|(_, it)| run::targets(app, it)).collect()
+        commands
+            .flat_map(|(_, it)| run::targets(node, it))
+            .collect()
     }
 }
 
-pub(super) async fn map(
-    app: &App,
+pub(crate) async fn map(
+    node: Context<'_>,
     mapper: &Mapper<'_>,
     message: &SourceMessage,
-) -> Result<MappedMessage, Box<Problem>> {
+) -> Result<MappedMessage, MessageError> {
     let (inbox, no_body) = (mapper.inbox, Bytes::new());
     let body = message.body.as_ref().unwrap_or(&no_body);
-    if body.len() > app.limits.max_body_bytes {
+    if body.len() > node.max_message_bytes {
         let detail = "the message is larger than http.max_body_bytes";
-        return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
+        return Err(InvalidMessage::TooLarge(detail.to_owned()).into());
     }
     let headers = http_headers(&message.headers, inbox.is_plain || inbox.has_decode);
     let (events, commands) = if inbox.has_decode {
@@ -100,59 +109,56 @@ fn http_headers(headers: &[(String, Option<Bytes>)], is_plain: bool) -> HeaderMa
 }
 
 /// The outcome of a message for which [`map`] has failed.
-pub(super) fn mapping_failure(problem: &Problem, key: Lane) -> MessageOutcome {
-    match problem.is_retryable() {
-        true => MessageOutcome::Unavailable(problem.detail().to_owned()),
-        false => invalid(problem, "the message cannot be read or mapped", vec![key]),
-    }
+pub(crate) fn mapping_failure(
+    error: MessageError,
+    explain: Explain<'_>,
+    key: Lane,
+) -> MessageOutcome {
+    outcome(
+        error,
+        explain,
+        "the message cannot be read or mapped",
+        vec![key],
+    )
 }
 
-/// The outcome of a message for `targets` with a failed command. An error counts as the cluster's fault unless it is
-/// known to come from the message or from the application's code.
-pub(super) fn command_failure(problem: &Problem, targets: Vec<StreamName>) -> MessageOutcome {
-    let detail = problem.detail().to_owned();
-    let is_invalid = match problem.code() {
-        Code::RetryableRejection => {
-            let code = problem.member("rejection").and_then(Value::as_str);
-            let reason = format!(
-                "retryable-rejection: rejected with `{}`",
-                code.unwrap_or_default()
-            );
-            return MessageOutcome::Retryable {
-                reason,
-                detail,
-                targets,
-            };
-        }
-        Code::MalformedBody
-        | Code::EventConflict
-        | Code::InvalidId
-        | Code::CrossPartition
-        | Code::CommandRejected
-        | Code::TransactionTooLarge
-        | Code::ModuleFailed => true,
-        Code::AggregateQuarantined => !needs_newer_build(&detail),
-        // An internal error has a `pointer` field only if the application's code caused it.
-        Code::Internal => problem.member("pointer").is_some(),
-        _ => false,
-    };
-    match is_invalid {
-        true => invalid(
-            problem,
-            "a command of the message has failed",
-            Lane::of_aggregates(&targets),
-        ),
+/// The outcome of a message for `targets` with a failed command.
+pub(crate) fn command_failure(
+    error: MessageError,
+    explain: Explain<'_>,
+    targets: Vec<StreamName>,
+) -> MessageOutcome {
+    if let MessageError::Retryable { code } = error.cause() {
+        let summary = format!("rejected with `{code}`");
+        let Explanation { code, detail } = explain(error);
+        let reason = format!("{code}: {summary}");
+        return MessageOutcome::Retryable {
+            reason,
+            detail,
+            targets,
+        };
+    }
+    let lanes = Lane::of_aggregates(&targets);
+    outcome(error, explain, "a command of the message has failed", lanes)
+}
+
+/// The `reason` of an invalid message may be stored, so it leaves out the error's text, which may quote personal data
+/// that a purge could not find there.
+fn outcome(
+    error: MessageError,
+    explain: Explain<'_>,
+    summary: &str,
+    lanes: Vec<Lane>,
+) -> MessageOutcome {
+    let is_parked = error.parks_message();
+    let Explanation { code, detail } = explain(error);
+    match is_parked {
+        true => MessageOutcome::Invalid {
+            reason: format!("{code}: {summary}"),
+            detail,
+            lanes,
+        },
         false => MessageOutcome::Unavailable(detail),
-    }
-}
-
-/// Builds an `Invalid` outcome. Its `reason` may be stored, so it leaves out the problem's detail, which may
-/// quote personal data that a purge could not find there.
-fn invalid(problem: &Problem, summary: &str, lanes: Vec<Lane>) -> MessageOutcome {
-    MessageOutcome::Invalid {
-        reason: format!("{}: {summary}", problem.code().describe().name),
-        detail: problem.detail().to_owned(),
-        lanes,
     }
 }
 
@@ -178,22 +184,20 @@ mod tests {
     }
 
     #[test]
-    fn outages_park_nothing_and_reasons_quote_nothing() {
-        for code in Code::ALL {
-            let problem = Problem::new(*code, "Lovelace");
-            for outcome in [
-                mapping_failure(&problem, Lane::of_key(None)),
-                command_failure(&problem, Vec::new()),
-            ] {
-                if let MessageOutcome::Invalid { reason, .. } = outcome {
-                    assert!(!problem.is_retryable() && !reason.contains("Lovelace"));
-                }
-            }
+    fn reasons_quote_nothing() {
+        let explain = |error: MessageError| Explanation {
+            code: "internal",
+            detail: error.to_string(),
+        };
+        let error = || MessageError::Mapping("Lovelace".to_owned());
+        for outcome in [
+            mapping_failure(error(), &explain, Lane::of_key(None)),
+            command_failure(error(), &explain, Vec::new()),
+        ] {
+            assert!(
+                matches!(outcome, MessageOutcome::Invalid { reason, detail, .. }
+                if !reason.contains("Lovelace") && detail == "Lovelace")
+            );
         }
-        let damaged = command_failure(
-            &Problem::new(Code::Internal, "the log is damaged"),
-            Vec::new(),
-        );
-        assert!(matches!(damaged, MessageOutcome::Unavailable(_)));
     }
 }

@@ -34,9 +34,9 @@ impl InboxSetupError {
 }
 
 #[derive(Debug)]
-pub(super) struct Section {
-    pub(super) verifier: Option<Verifier>,
-    pub(super) retryable: Vec<String>,
+struct Section {
+    verifier: Option<Verifier>,
+    retryable: Vec<String>,
 }
 
 /// The sections `[inboxes.NAME]` of a node, by name.
@@ -87,16 +87,16 @@ impl Inboxes {
             })
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&Section> {
-        self.0.get(name)
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
     }
 
     /// The rejections that the settings make retryable for every command of the inbox.
-    pub(super) fn retryable(&self, name: &str) -> &[String] {
-        self.get(name).map_or(&[], |it| &it.retryable)
+    pub(crate) fn retryable(&self, name: &str) -> &[String] {
+        self.0.get(name).map_or(&[], |it| &it.retryable)
     }
 
-    pub(super) fn verifier(&self, name: &str) -> Option<&Verifier> {
-        self.get(name)?.verifier.as_ref()
+    pub fn verifier(&self, name: &str) -> Option<&Verifier> {
+        self.0.get(name)?.verifier.as_ref()
     }
 }

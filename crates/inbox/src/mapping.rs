@@ -2,21 +2,20 @@
 
 use bytes::Bytes;
 use http::HeaderMap;
-use http::header::{ACCEPT, CONTENT_TYPE};
+use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
 use phalanx_actors::inbox::{Headers, Record};
-use phalanx_actors::request::Failure;
+use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_base::http_values::is_json;
 use phalanx_outbox::SourceMessage;
 
-use super::cloud_event::{Event, Form};
-use crate::request::headers;
-use crate::response::code::Code;
-use crate::response::problem::Problem;
+use crate::cloud_event::{Event, Form};
+use crate::error::{InvalidMessage, MessageError};
 
 /// The most commands that one request may produce.
-pub(super) const MAX_COMMANDS: usize = 10_000;
+pub(crate) const MAX_COMMANDS: usize = 10_000;
 
 /// Headers whose names contain one of these words are hidden from inbox mappings. Substrings are matched, not
 /// whole names, because proxies and webhook providers use their own names for credential headers.
@@ -34,16 +33,16 @@ const CREDENTIALS: [&str; 10] = [
 ];
 
 /// Commands, each with the index of its event in the request.
-pub(super) type Mapped = Vec<(usize, InboxCommand)>;
+pub(crate) type Mapped = Vec<(usize, InboxCommand)>;
 
 /// An inbox, and the aggregate types of the same module revision.
-pub(super) struct Mapper<'a> {
-    pub(super) inbox: &'a InboxDefinition,
-    pub(super) types: &'a TypeRegistry,
+pub(crate) struct Mapper<'a> {
+    pub(crate) inbox: &'a InboxDefinition,
+    pub(crate) types: &'a TypeRegistry,
 }
 
 impl Mapper<'_> {
-    pub(super) async fn cloud_events(&self, events: &[Event]) -> Result<Mapped, Box<Problem>> {
+    pub(crate) async fn cloud_events(&self, events: &[Event]) -> Result<Mapped, MessageError> {
         let mut all = Vec::new();
         for (index, event) in events.iter().enumerate() {
             if !self.inbox.takes(&event.attributes.event_type) {
@@ -62,18 +61,19 @@ impl Mapper<'_> {
     }
 
     /// Maps a plain JSON body. `message` is set if the body came from a message broker.
-    pub(super) fn plain(
+    pub(crate) fn plain(
         &self,
         headers: &HeaderMap,
         body: &Bytes,
         message: Option<&SourceMessage>,
-    ) -> Result<(Event, Mapped), Box<Problem>> {
-        headers::check_encoding(headers)?;
+    ) -> Result<(Event, Mapped), MessageError> {
+        InvalidMessage::check_encoding(headers)?;
         let media_type = headers.get(CONTENT_TYPE);
-        if media_type.is_some_and(|it| !headers::is_json(it.as_bytes())) {
+        if media_type.is_some_and(|it| !is_json(it.as_bytes())) {
             let detail =
                 "this inbox takes application/json; configure the sender to use that content type";
-            return Err(Box::new(Problem::media(ACCEPT, "application/json", detail)));
+            let accepted = "application/json";
+            return Err(InvalidMessage::MediaType { accepted, detail }.into());
         }
         let mut event = Event::plain();
         let mut visible = without_credentials(headers);
@@ -92,11 +92,11 @@ impl Mapper<'_> {
     }
 
     /// Maps a message with the inbox's own decoder. Returns no event if that ignores the message.
-    pub(super) fn decoded(
+    pub(crate) fn decoded(
         &self,
         headers: &HeaderMap,
         message: &SourceMessage,
-    ) -> Result<(Vec<Event>, Mapped), Box<Problem>> {
+    ) -> Result<(Vec<Event>, Mapped), MessageError> {
         let (record, mut visible) = (record(message), without_credentials(headers));
         record.add_broker_headers(&mut visible);
         let (mut event, mut all) = (Event::plain(), Vec::new());
@@ -116,19 +116,19 @@ impl Mapper<'_> {
         index: usize,
         event: &Event,
         commands: Vec<InboxCommand>,
-    ) -> Result<(), Box<Problem>> {
+    ) -> Result<(), MessageError> {
         for command in commands {
             if let Err(error) = self.inbox.check_target(self.types, &command) {
-                let problem = self.unmapped(event, error);
+                let error = self.unmapped(event, error);
                 // Either failure may be temporary. If the target type is known, this node may not have loaded the
                 // module version with the command yet. If it is unknown, a deployment may still add it.
-                return Err(Box::new(
-                    match self.types.get(command.target.aggregate_type()) {
-                        Some(_) => problem.not_applied().by_local_modules(),
-                        None => Problem::new(Code::NotReady, problem.disclosed().detail().to_owned())
-                            .and("deploy the module that defines this aggregate type, or register the type in Rust"),
-                    },
-                ));
+                if self.types.get(command.target.aggregate_type()).is_some() {
+                    return Err(MessageError::UnknownCommand(Box::new(error)));
+                }
+                let detail = format!(
+                    "{error}; deploy the module that defines this aggregate type, or register the type in Rust"
+                );
+                return Err(Failure::new(FailureKind::NotReady, detail).into());
             }
             let checked = self.inbox.check_body(self.types, &command);
             checked.map_err(|error| self.unmapped(event, error))?;
@@ -136,33 +136,35 @@ impl Mapper<'_> {
         }
         if all.len() > MAX_COMMANDS {
             let detail = format!("the events map to more than {MAX_COMMANDS} commands");
-            return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
+            return Err(InvalidMessage::TooLarge(detail).into());
         }
         Ok(())
     }
 
-    fn unmapped(&self, event: &Event, error: MappingError) -> Problem {
+    fn unmapped(&self, event: &Event, error: MappingError) -> MessageError {
         let event_type = &event.attributes.event_type;
         let subject = match event.form {
             Form::Plain => "the message".to_owned(),
             _ => format!("`{event_type}`"),
         };
-        let (code, within) = match &error {
-            MappingError::Data(mismatch) => (Code::MalformedBody, mismatch.pointer.as_str()),
-            MappingError::Refused(_) => (Code::MalformedBody, ""),
-            MappingError::Id(_) => (Code::InvalidId, ""),
-            MappingError::Module(detail) => return Failure::module_failed(detail).into(),
+        let mut pointer = event.form.data_pointer();
+        let detail = format!("the data of {subject}: {error}");
+        match error {
+            MappingError::Data(mismatch) => {
+                pointer += &mismatch.pointer;
+                InvalidMessage::Body { pointer, detail }.into()
+            }
+            MappingError::Refused(_) => InvalidMessage::Body { pointer, detail }.into(),
+            MappingError::Id(_) => InvalidMessage::Id { pointer, detail }.into(),
+            MappingError::Module(detail) => Failure::module_failed(detail).into(),
             MappingError::Unavailable(reason) => {
-                return Problem::new(Code::Overloaded, reason.clone());
+                Failure::new(FailureKind::Overloaded, reason).into()
             }
             _ => {
                 phalanx_base::error!(inbox = self.inbox.name, event_type, %error, "failed to map an event");
-                let detail = format!("the inbox failed to map {subject}: {error}");
-                return Problem::new(Code::Internal, detail);
+                MessageError::Mapping(format!("the inbox failed to map {subject}: {error}"))
             }
-        };
-        let problem = Problem::new(code, format!("the data of {subject}: {error}"));
-        problem.with("pointer", event.form.data_pointer() + within)
+        }
     }
 }
 

@@ -5,36 +5,35 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Precondition};
 use phalanx_actors::runtime::inboxes::InboxCommand;
 
-use crate::api::app::App;
-use crate::response::answers::refusal;
-use crate::response::problem::Problem;
+use crate::Context;
+use crate::error::MessageError;
 
 /// Returns the aggregate that stores the idempotency key. On the first attempt, records the transaction's first
 /// participant as that aggregate. The caller must apply an overall timeout.
-pub(super) async fn find(
-    app: &App,
+pub(crate) async fn find(
+    node: Context<'_>,
     sent: &InboxCommand,
     transaction: &str,
-) -> Result<StreamName, Box<Problem>> {
-    let (router, within) = (&app.router, app.limits.answer_within());
+) -> Result<StreamName, MessageError> {
+    let (router, within) = (node.router, node.answer_within);
     let claim = sent.home_claim();
     loop {
         let (read, _) = Box::pin(router.read_fresh(&claim, within)).await;
-        if let Answer::State(view) = read.map_err(Problem::from)?
+        if let Answer::State(view) = read?
             && let Some(home) = InboxCommand::home_in(view.state.get())
         {
             return Ok(home);
         }
         let types = router.current_types();
-        let home = types.transaction_home(transaction, &sent.command.body, None, router.layout());
-        let home = home.map_err(Problem::from)?;
+        let home =
+            types.transaction_home(transaction, &sent.command.body, None, router.layout())?;
         let command = InboxCommand::claim_for(&home);
         let claimed = router.send(&claim, &command, Precondition::Any, within);
-        match claimed.await.map_err(Problem::from)? {
+        match claimed.await? {
             Answer::Accepted(_) => return Ok(home),
             // A concurrent attempt has chosen another aggregate. The next iteration reads its choice.
             Answer::Rejected { .. } => {}
-            other => return Err(Box::new(refusal(other))),
+            other => return Err(other.into()),
         }
     }
 }

@@ -6,25 +6,19 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::inboxes::InboxDefinition;
-use phalanx_outbox::{
-    EarlyMessages, Holds, Lane, MessageOutcome, ShardPositions, SourceInbox, SourceMessage,
-};
+use phalanx_outbox::{EarlyMessages, Holds, Lane, MessageOutcome, ShardPositions, SourceMessage};
 
-use super::mapping::{MAX_COMMANDS, Mapper};
-use super::run::{self, Run, Step};
-use super::source_message::{self, MappedMessage};
-use crate::api::access::failures::screen_for_application;
-use crate::api::app::{App, unknown_names};
-use crate::api::effects::batch::CONCURRENT_AGGREGATES;
+use crate::Context;
+use crate::error::MessageError;
+use crate::mapping::{MAX_COMMANDS, Mapper};
 use crate::metrics::{describe_inbox, inbox_events};
-use crate::response::code::Code;
+use crate::run::{self, CONCURRENT_AGGREGATES, Run, Step};
+use crate::source_message::{self, Explain, MappedMessage};
 
 /// The time limit for each of a batch's two phases: mapping messages, and starting their commands. Remaining messages
 /// go to the next batch, so that the source's offset keeps advancing and a pause takes effect soon.
@@ -32,37 +26,7 @@ const TIME_SLICE: Duration = Duration::from_millis(500);
 /// For this long after a node has installed a deployment, a shard's leader may still run the previous code.
 const DEPLOYMENT_SPREAD: Duration = Duration::from_secs(3);
 
-/// Lets the node's sources send their messages to the inboxes of `app`.
-pub fn connect_sources(app: &Arc<App>) {
-    if let Some(outbox) = &app.outbox {
-        outbox
-            .sources
-            .connect(Box::new(AppInboxes(Arc::downgrade(app))));
-    }
-}
-
-/// Gives the sources access to the app's inboxes. The reference is weak because the app owns the sources.
-#[derive(Debug)]
-struct AppInboxes(Weak<App>);
-
 type Applied = (Vec<MessageOutcome>, ShardPositions);
-
-impl SourceInbox for AppInboxes {
-    fn apply<'a>(
-        &'a self,
-        inbox: &'a str,
-        messages: &'a [SourceMessage],
-        holds: Holds,
-        early: Option<&'a dyn EarlyMessages>,
-    ) -> BoxFuture<'a, Applied> {
-        Box::pin(async move {
-            let Some(app) = self.0.upgrade() else {
-                return unavailable("the node is shutting down");
-            };
-            Box::pin(apply(&app, inbox, messages, holds, early)).await
-        })
-    }
-}
 
 fn unavailable(reason: &str) -> Applied {
     (
@@ -75,15 +39,17 @@ fn is_invalid(outcome: &MessageOutcome) -> bool {
     matches!(outcome, MessageOutcome::Invalid { .. })
 }
 
-async fn apply(
-    app: &App,
+/// Does the work of [`phalanx_outbox::SourceInbox::apply`] for the inbox `name`.
+pub async fn apply_batch(
+    node: Context<'_>,
+    explain: Explain<'_>,
     name: &str,
     messages: &[SourceMessage],
     holds: Holds,
     early: Option<&dyn EarlyMessages>,
 ) -> Applied {
     let began = Instant::now();
-    let types = app.router.current_types();
+    let types = node.router.current_types();
     let Some(inbox) = types.inboxes().get(name) else {
         return unavailable(&format!("there is no inbox `{name}`"));
     };
@@ -91,14 +57,15 @@ async fn apply(
         inbox,
         types: &types,
     };
-    let (mapped, mut outcomes) = Box::pin(map_all(app, &mapper, messages, holds)).await;
+    let (mapped, mut outcomes) = Box::pin(map_all(node, explain, &mapper, messages, holds)).await;
     // Outdated modules could ignore or refuse a message that the current ones accept.
     let needs_current_modules = inbox.is_of_module() || outcomes.iter().any(is_invalid);
-    if needs_current_modules && unknown_names::may_be_behind(app, began).await {
-        return unavailable(unknown_names::not_ready().detail());
+    if needs_current_modules && node.may_be_behind(began).await {
+        return unavailable(&explain(MessageError::ModulesBehind).detail);
     }
     let batch = Batch {
-        app,
+        node,
+        explain,
         inbox,
         originals: messages,
         messages: &mapped,
@@ -124,7 +91,8 @@ async fn apply(
 /// Maps as many messages to commands as fit in one batch. Also returns the outcome that each message will have if its
 /// commands succeed.
 async fn map_all(
-    app: &App,
+    node: Context<'_>,
+    explain: Explain<'_>,
     mapper: &Mapper<'_>,
     messages: &[SourceMessage],
     mut holds: Holds,
@@ -133,13 +101,13 @@ async fn map_all(
     let (mut all, mut outcomes) = (Vec::new(), Vec::new());
     for message in messages {
         let key = Lane::of_key(message.key.as_deref());
-        let (mapped, outcome) = match source_message::map(app, mapper, message).await {
+        let (mapped, outcome) = match source_message::map(node, mapper, message).await {
             Ok(mapped) if mapped.commands.is_empty() => (mapped, MessageOutcome::Ignored),
             Ok(mapped) if holds.is_empty() || message.is_handled => {
                 (mapped, MessageOutcome::Handled)
             }
             Ok(mapped) => {
-                let lanes = Lane::of_aggregates(&mapped.targets(app));
+                let lanes = Lane::of_aggregates(&mapped.targets(node));
                 match holds.holder(message.offset, key, &lanes) {
                     Some(behind) => (
                         MappedMessage::default(),
@@ -148,13 +116,10 @@ async fn map_all(
                     None => (mapped, MessageOutcome::Handled),
                 }
             }
-            Err(problem) => {
-                let problem = screen_for_application(app, problem.involving([mapper.inbox.name]));
-                (
-                    MappedMessage::default(),
-                    source_message::mapping_failure(&problem, key),
-                )
-            }
+            Err(error) => (
+                MappedMessage::default(),
+                source_message::mapping_failure(error, explain, key),
+            ),
         };
         if let MessageOutcome::Invalid { lanes, .. } | MessageOutcome::Blocked { lanes, .. } =
             &outcome
@@ -194,7 +159,8 @@ struct QueueResult {
 }
 
 struct Batch<'a> {
-    app: &'a App,
+    node: Context<'a>,
+    explain: Explain<'a>,
     inbox: &'a InboxDefinition,
     originals: &'a [SourceMessage],
     messages: &'a [MappedMessage],
@@ -247,12 +213,12 @@ impl Batch<'_> {
     /// Whether this node may have mapped a message with one module version, while the shard's leader decided its
     /// commands with another.
     async fn may_have_mixed_code(&self) -> bool {
-        let router = &self.app.router;
+        let router = self.node.router;
         let since = match router.has_peers() && router.revisions().number() > 0 {
             true => self.began.checked_sub(DEPLOYMENT_SPREAD),
             false => None,
         };
-        unknown_names::may_be_behind(self.app, since.unwrap_or(self.began)).await
+        self.node.may_be_behind(since.unwrap_or(self.began)).await
     }
 
     fn queues(&self, indexes: Range<usize>) -> Vec<Queue> {
@@ -283,7 +249,7 @@ impl Batch<'_> {
             }
             if let Some(early) = self.early {
                 let targets =
-                    Vec::from_iter(steps.iter().flat_map(|it| run::targets(self.app, it.2)));
+                    Vec::from_iter(steps.iter().flat_map(|it| run::targets(self.node, it.2)));
                 if early
                     .come_before(self.originals[index].offset, targets)
                     .await
@@ -294,19 +260,18 @@ impl Batch<'_> {
             }
             // Each message gets its own `Run`, and therefore its own deadline.
             let principal = format!("inbox:{}", self.inbox.name);
-            let run = Run::new(self.app, self.inbox, &message.headers, Some(principal));
+            let run = Run::new(self.node, self.inbox, &message.headers, Some(principal));
             let finished = Box::pin(run.in_order(steps)).await;
             for (_, command) in finished {
                 match command {
                     Ok(command) => result.positions.extend(command.stored_at()),
                     // A record of release 0.6.0 has no checksum of its event, so another mapping looks like other data.
-                    Err(problem)
-                        if problem.code() == Code::EventConflict
+                    Err(error)
+                        if matches!(error.cause(), MessageError::Conflict(_))
                             && self.originals[index].is_handled => {}
-                    Err(problem) => {
-                        let problem = screen_for_application(self.app, *problem);
-                        let outcome =
-                            source_message::command_failure(&problem, message.targets(self.app));
+                    Err(error) => {
+                        let targets = message.targets(self.node);
+                        let outcome = source_message::command_failure(error, self.explain, targets);
                         result.unfinished.push((index, outcome));
                     }
                 }

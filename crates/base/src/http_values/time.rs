@@ -10,7 +10,7 @@ use jiff::tz::Offset;
 
 /// Reads a timestamp. A leap second counts as the last instant of the second before it, and digits
 /// beyond the nanosecond are cut off.
-pub(crate) fn rfc3339(text: &str) -> Option<Timestamp> {
+pub fn rfc3339(text: &str) -> Option<Timestamp> {
     let mut rest = Rest(text.as_bytes());
     let year = rest.number(4)?;
     rest.one_of(b"-")?;
@@ -36,6 +36,19 @@ pub(crate) fn rfc3339(text: &str) -> Option<Timestamp> {
     let civil = DateTime::new(year, month, day, hour, minute, second, nanosecond).ok()?;
     // A four-digit year cannot be below `Timestamp::MIN`, so a failure means that the time is too late.
     Some(offset.to_timestamp(civil).unwrap_or(Timestamp::MAX))
+}
+
+/// The half-open range of years allowed in `Phalanx-Occurred-At`.
+pub const YEARS: [i64; 2] = [1900, 2200];
+/// [`YEARS`] in seconds since the Unix epoch.
+const SECONDS: [i64; 2] = [-2_208_988_800, 7_258_118_400];
+
+/// Rounds a time down to the stored precision, microseconds. `None` outside [`YEARS`].
+pub fn storable_time(time: Timestamp) -> Option<Timestamp> {
+    let [first, end] = SECONDS;
+    let us = i64::try_from(time.as_nanosecond().div_euclid(1000)).ok();
+    let us = us.filter(|us| (first..end).contains(&us.div_euclid(1_000_000)))?;
+    Timestamp::from_microsecond(us).ok()
 }
 
 /// The unparsed input.
