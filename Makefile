@@ -8,7 +8,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 # The cargo profile of the node, as in `make run PROFILE=release`. `dist` is the fastest, and takes longest to compile.
 # `profiling` keeps line tables and an incremental cache.
 PROFILE := release
-run demo cluster teams: PROFILE := quick
+run demo teams: PROFILE := quick
 PHALANX = $(TARGET)/$(PROFILE)/phalanx
 # The quick node has failpoints, unarmed, because the tests would otherwise compile it again.
 BUILD = $(CARGO) build --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--features phalanx/failpoints)
@@ -81,6 +81,9 @@ run: setup ## Start one node from config/node.toml, from the quick build
 demo: setup ## Try the console on three temporary nodes with sample traffic
 	$(BUILD)
 	$(PHALANX) demo
+
+.PHONY: cluster
+cluster: demo
 
 .PHONY: teams
 teams: setup ## Run examples/teams: a product in TypeScript and React, beside a stand-in for its payment provider
@@ -167,11 +170,6 @@ example: build ## Write a project with `phalanx new` and run its domain and HTTP
 		export CARGO_TARGET_DIR=$(abspath $(TARGET))/example && \
 		$(CARGO) test && $(CARGO) test --features server
 	CARGO_TARGET_DIR=$(abspath $(TARGET))/example $(CARGO) build --manifest-path examples/conduit/Cargo.toml
-
-.PHONY: cluster
-cluster: setup ## Start three nodes, use them, kill a leader, go on, stop them again
-	$(BUILD)
-	$(PHALANX) cluster tour
 
 .PHONY: bench
 bench: build ## Drive a running node; BENCH_ARGS="URL --clients 64 ..."

@@ -7,10 +7,8 @@
 pub(super) mod demo;
 pub(super) mod doctor;
 mod leaders;
-mod local;
 mod members;
 mod plan;
-mod tour;
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -64,9 +62,6 @@ enum Command {
     Unseal(standby::Unseal),
     /// Transfer a shard's leadership to another member
     Transfer(leaders::Transfer),
-    /// Start three local nodes, send commands, kill a leader, continue, and stop them
-    #[command(hide = true)]
-    Tour(tour::Arguments),
 }
 
 #[derive(Debug, Args)]
@@ -94,7 +89,6 @@ impl Arguments {
             Command::Undrain(arguments) => arguments.run(),
             Command::Unseal(arguments) => arguments.run(),
             Command::Transfer(arguments) => arguments.run(),
-            Command::Tour(arguments) => arguments.run(),
         }
     }
 }

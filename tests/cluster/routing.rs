@@ -13,7 +13,6 @@ mod moves;
 mod overload;
 mod resident;
 mod sameness;
-mod tour;
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,6 @@
 //! `phalanx demo`: three temporary nodes with sample traffic, for trying the console.
 
+mod local;
 mod nodes;
 mod stories;
 mod traffic;
@@ -11,9 +12,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use self::local::{LocalCluster, LocalError, say};
 use self::nodes::{DemoNode, RESTART_DELAY};
 use self::traffic::Traffic;
-use super::local::{LocalCluster, LocalError, say};
 use crate::cli::client::{ClientOptions, RequestError};
 use crate::cli::output;
 use crate::node::NodeBuilder;
@@ -54,7 +55,7 @@ impl Arguments {
         }
         // Ignore any token file or CA set in the environment: they are meant for another cluster.
         ClientOptions::default().install();
-        match LocalCluster::run("demo", move |cluster| demo(cluster, self.port)) {
+        match LocalCluster::run(move |cluster| demo(cluster, self.port)) {
             Ok(()) | Err(DemoError::Local(LocalError::Interrupted)) => {
                 say("\nStopped. The demo's data is deleted.");
                 ExitCode::SUCCESS

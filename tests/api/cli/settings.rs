@@ -460,10 +460,7 @@ fn version_and_help_go_to_standard_output() {
         assert!(stdout(&help).contains(word), "{word}");
     }
     let cluster = stdout(&run(&["cluster", "--help"]));
-    assert!(
-        cluster.contains("status") && !cluster.contains("tour"),
-        "{cluster}"
-    );
+    assert!(cluster.contains("status"), "{cluster}");
 }
 
 #[test]

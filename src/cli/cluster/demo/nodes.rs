@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use super::DemoError;
+use super::local::{LocalCluster, LocalError, say};
 use super::traffic::PRINCIPAL_HEADER;
-use crate::cli::cluster::local::{LocalCluster, LocalError, ignore_overrides, say};
 
 /// How long an exited node stays down: long enough for the user to see it missing in the console.
 pub(super) const RESTART_DELAY: Duration = Duration::from_secs(15);
@@ -60,8 +60,7 @@ pub(super) fn prepare(
         let file = cluster.directory().join(format!("node-{number}.toml"));
         let text = settings(number, http, members, &backup);
         std::fs::write(&file, text).map_err(LocalError::Prepare)?;
-        let mut command = cluster.command(number, &file)?;
-        ignore_overrides(&mut command);
+        let command = cluster.command(number, &file)?;
         Ok(DemoNode {
             number,
             url: format!("http://{http}"),

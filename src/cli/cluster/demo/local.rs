@@ -1,4 +1,4 @@
-//! Runs a temporary cluster as child processes of this executable, for the tour and the demo.
+//! Runs a temporary cluster as child processes of this executable.
 //!
 //! Invariant: on any exit other than SIGKILL, its nodes are stopped and their data is deleted. It
 //! touches only processes that it started.
@@ -11,17 +11,15 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use phalanx_base::settings::VARIABLE_PREFIX;
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::REQUEST_TIMEOUT;
+use super::DemoError;
 use crate::cli::client::{RequestError, get};
+use crate::cli::cluster::REQUEST_TIMEOUT;
 use crate::cli::{build_info, settings};
 
 /// How long the nodes may take to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a node may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why the cluster does not run.
@@ -113,10 +111,9 @@ pub(super) struct LocalCluster {
 
 impl LocalCluster {
     /// Runs `work` until it returns or a signal interrupts it, and then cleans up.
-    pub(super) fn run<E: From<LocalError> + Send + 'static>(
-        name: &str,
-        work: impl FnOnce(&Self) -> Result<(), E> + Send + 'static,
-    ) -> Result<(), E> {
+    pub(super) fn run(
+        work: impl FnOnce(&Self) -> Result<(), DemoError> + Send + 'static,
+    ) -> Result<(), DemoError> {
         // The nodes say so too, but only in their log files.
         if let Some(slowness) = build_info::slowness() {
             settings::warn(&slowness);
@@ -130,8 +127,7 @@ impl LocalCluster {
             let _context = runtime.enter();
             interrupted().map_err(LocalError::Prepare)?
         };
-        let prefix = format!("phalanx-{name}-");
-        let directory = tempfile::Builder::new().prefix(&prefix).tempdir();
+        let directory = tempfile::Builder::new().prefix("phalanx-demo-").tempdir();
         let directory = directory.map_err(|source| LocalError::Directory {
             parent: std::env::temp_dir(),
             source,
@@ -175,6 +171,12 @@ impl LocalCluster {
         let mut command = Command::new(std::env::current_exe().map_err(LocalError::Prepare)?);
         let data = self.directory.join(format!("node-{number}"));
         command.args(["serve", "--config"]).arg(config);
+        // Inherited settings could send sample data to a real database or backup.
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with(VARIABLE_PREFIX) {
+                command.env_remove(name);
+            }
+        }
         command.env("PHALANX__NODE__DATA_DIR", data);
         Ok(command)
     }
@@ -215,7 +217,7 @@ impl LocalCluster {
     }
 
     /// Fails if a node has exited. The error includes that node's log.
-    pub(super) fn check_running(&self) -> Result<(), LocalError> {
+    fn check_running(&self) -> Result<(), LocalError> {
         let Some((node, status)) = self.nodes.lock().take_ended() else {
             return Ok(());
         };
@@ -253,41 +255,6 @@ impl LocalCluster {
     pub(super) fn take_ended(&self) -> Option<(usize, ExitStatus)> {
         let (node, status) = self.nodes.lock().take_ended()?;
         Some((node.number, status))
-    }
-
-    /// Ends one node with SIGKILL.
-    pub(super) fn kill(&self, number: usize) -> Result<(), LocalError> {
-        let mut nodes = self.nodes.lock();
-        let at = nodes.running.iter().position(|node| node.number == number);
-        let node = nodes.running.remove(at.ok_or(LocalError::Interrupted)?);
-        node.kill();
-        Ok(())
-    }
-
-    /// Sends SIGTERM to every node and waits for them.
-    pub(super) fn stop(&self) {
-        let mut nodes = self.nodes.lock();
-        for node in &nodes.running {
-            // Ignore the error, which means that the node has already exited.
-            kill_process(Pid::from_child(&node.child), Signal::TERM).ok();
-        }
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        for node in &mut nodes.running {
-            while matches!(node.child.try_wait(), Ok(None)) && Instant::now() < deadline {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-        }
-        nodes.kill();
-    }
-}
-
-/// Removes inherited settings variables, which could send sample data to a real database or backup.
-pub(super) fn ignore_overrides(command: &mut Command) {
-    for (name, _) in std::env::vars_os() {
-        let is_own = command.get_envs().any(|(own, _)| own == name);
-        if !is_own && name.to_string_lossy().starts_with(VARIABLE_PREFIX) {
-            command.env_remove(name);
-        }
     }
 }
 
