@@ -284,7 +284,7 @@ pub(crate) fn in_directory(
         .pop()
     {
         catalog = catalog_of(&last)?;
-        next = last.first_sequence + u64::from(last.event_count);
+        next = last.next_sequence();
     }
     catalog.extend(&file::read(data_dir)?);
     Ok(catalog)

@@ -5,7 +5,7 @@ mod effects;
 pub(super) mod erasures;
 mod feed;
 mod key_hashes;
-mod listing;
+pub(super) mod listing;
 pub(super) mod log;
 pub(super) mod pool;
 mod port;

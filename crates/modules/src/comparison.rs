@@ -140,10 +140,6 @@ impl Replays<'_> {
     }
 }
 
-fn last_sequence(record: &Record) -> u64 {
-    record.first_sequence + u64::from(record.event_count) - 1
-}
-
 /// For each view, its name and the in-memory rows that each of the two revisions produces.
 #[derive(Debug)]
 pub(super) struct Previews(Vec<(String, [Preview; 2])>);
@@ -295,8 +291,13 @@ impl Comparison {
             .iter()
             .take_while(|it| self.covers(it) && !erasure::is_erased(it))
         {
-            let fold =
-                || replays.fold(std::slice::from_ref(record), last_sequence(record), verdict);
+            let fold = || {
+                replays.fold(
+                    std::slice::from_ref(record),
+                    record.last_sequence(),
+                    verdict,
+                )
+            };
             if Deadline::enforce(self.deadline.as_deref(), fold)?.is_none() {
                 break;
             }
@@ -358,7 +359,7 @@ impl Comparison {
             // The first chunk has no deadline, so that the new code always runs on some of the stream's events before
             // it is deployed.
             let deadline = self.deadline.as_deref().filter(|_| sequence > 0);
-            sequence = last_sequence(last);
+            sequence = last.last_sequence();
             let fold = || match &mut replays {
                 Some(replays) => replays.fold(&records, sequence, &mut verdict),
                 None => Ok(false),

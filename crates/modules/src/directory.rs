@@ -98,7 +98,7 @@ fn newest_content(
         .peek_stream(stream.shard(shards), stream, next, 256)?
         .pop()
     {
-        next = last.first_sequence + u64::from(last.event_count);
+        next = last.next_sequence();
         newest = Some(last);
     }
     Ok(newest.as_ref().and_then(modules::content_of))

@@ -248,7 +248,7 @@ impl Mapper {
 
     fn count_erased(&mut self, record: &Record, from: Place) {
         if (self.publication).maps_events_of(record.stream.aggregate_type()) {
-            let end = record.first_sequence + u64::from(record.event_count);
+            let end = record.next_sequence();
             self.erased += end.saturating_sub(from.0.max(record.first_sequence));
         }
     }
@@ -331,7 +331,7 @@ fn unmappable(record: &Record, from_sequence: u64, reason: String) -> Message {
     Message {
         stream: record.stream.clone(),
         place: (sequence, 0),
-        next_place: (record.first_sequence + u64::from(record.event_count), 0),
+        next_place: (record.next_sequence(), 0),
         position: record.first_position + (sequence - record.first_sequence),
         time_us: record.time_us,
         id: String::new(),

@@ -183,7 +183,7 @@ impl ErasedAggregates {
         let Some(erased) = self.streams.get_mut(&record.stream) else {
             return Ok(());
         };
-        erased.sequence = last_sequence(record);
+        erased.sequence = record.last_sequence();
         erased.time_us = erased.time_us.max(record.time_us);
         if erasure::is_tombstone(record) {
             erased.has_tombstone = true;
@@ -253,7 +253,7 @@ impl ErasedAggregates {
             Some(owner) => {
                 let held = Held {
                     owner,
-                    sequence: last_sequence(record),
+                    sequence: record.last_sequence(),
                     time_us: record.time_us,
                 };
                 self.claims.insert(record.stream.clone(), held);
@@ -384,10 +384,6 @@ impl ErasedAggregates {
             !erased.has_tombstone && (erased.sequence > 0 || is_visible(stream))
         })
     }
-}
-
-fn last_sequence(record: &Record) -> u64 {
-    (record.first_sequence + u64::from(record.event_count)).saturating_sub(1)
 }
 
 fn count_visible<'a>(streams: impl Iterator<Item = &'a StreamName>) -> u64 {

@@ -1,9 +1,7 @@
 //! S3 keys from `backup.credentials_file`.
 
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 
 use object_store::CredentialProvider;
@@ -52,25 +50,18 @@ impl CredentialsFile {
     }
 }
 
+#[async_trait::async_trait]
 impl CredentialProvider for CredentialsFile {
     type Credential = AwsCredential;
 
-    fn get_credential<'this, 'future>(
-        &'this self,
-    ) -> Pin<Box<dyn Future<Output = object_store::Result<Arc<AwsCredential>>> + Send + 'future>>
-    where
-        'this: 'future,
-        Self: 'future,
-    {
-        Box::pin(async move {
-            match parse(&self.0, tokio::fs::read_to_string(&self.0).await) {
-                Ok(credential) => Ok(Arc::new(credential)),
-                Err(error) => Err(object_store::Error::Generic {
-                    store: "S3",
-                    source: Box::new(error),
-                }),
-            }
-        })
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        match parse(&self.0, tokio::fs::read_to_string(&self.0).await) {
+            Ok(credential) => Ok(Arc::new(credential)),
+            Err(error) => Err(object_store::Error::Generic {
+                store: "S3",
+                source: Box::new(error),
+            }),
+        }
     }
 }
 

@@ -6,10 +6,8 @@
 //! Invariant: the token goes only to [`endpoint`]. No redirect is followed, and no SDK environment variable is
 //! read.
 
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -184,22 +182,15 @@ impl WebIdentity {
     }
 }
 
+#[async_trait::async_trait]
 impl CredentialProvider for WebIdentity {
     type Credential = AwsCredential;
 
-    fn get_credential<'this, 'future>(
-        &'this self,
-    ) -> Pin<Box<dyn Future<Output = object_store::Result<Arc<AwsCredential>>> + Send + 'future>>
-    where
-        'this: 'future,
-        Self: 'future,
-    {
-        Box::pin(async move {
-            let keys = self.keys().await;
-            keys.map_err(|error| object_store::Error::Generic {
-                store: "S3",
-                source: Box::new(error),
-            })
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let keys = self.keys().await;
+        keys.map_err(|error| object_store::Error::Generic {
+            store: "S3",
+            source: Box::new(error),
         })
     }
 }

@@ -379,7 +379,7 @@ async fn report(
         .flatten();
     Ok(Report::Events {
         last_position: record.last_position(),
-        last_sequence: record.first_sequence + u64::from(record.event_count) - 1,
+        last_sequence: record.last_sequence(),
         names: events.map(|all| all.iter().map(|it| it.event_type.to_string()).collect()),
         sent,
     })

@@ -308,7 +308,7 @@ pub(super) async fn read(
     Ok(Stored::Events(Events {
         time_us,
         first_sequence: record.first_sequence,
-        last_sequence: record.first_sequence + u64::from(record.event_count) - 1,
+        last_sequence: record.last_sequence(),
         last_event: last_event.map(|it| it.event_type.into_owned()),
         sent,
     }))

@@ -176,7 +176,7 @@ fn stream_of(request: &StreamRequest) -> Result<StreamName, RemoteError> {
 fn is_contiguous(stream: &StreamName, from_sequence: u64, records: &[Record]) -> bool {
     let mut next: Option<u64> = None;
     records.iter().all(|record| {
-        let end = record.first_sequence + u64::from(record.event_count);
+        let end = record.next_sequence();
         let follows = match next.replace(end) {
             None => record.first_sequence <= from_sequence && end > from_sequence,
             Some(next) => record.first_sequence == next,

@@ -177,7 +177,13 @@ impl Record {
     /// Sequence number of the last event.
     #[must_use]
     pub fn last_sequence(&self) -> u64 {
-        (self.first_sequence + u64::from(self.event_count)).saturating_sub(1)
+        self.next_sequence().saturating_sub(1)
+    }
+
+    /// Sequence number of the event after the last one.
+    #[must_use]
+    pub fn next_sequence(&self) -> u64 {
+        self.first_sequence + u64::from(self.event_count)
     }
 
     /// Whether it holds a sender's [`Metadata`].

@@ -24,8 +24,7 @@ pub(crate) fn leading_run<'a>(records: impl IntoIterator<Item = &'a Record>) -> 
     let mut count = 1;
     for record in records.take(MAX_RECORDS - 1) {
         bytes += original_length(record);
-        let follows = record.stream == last.stream
-            && record.first_sequence == last.first_sequence + u64::from(last.event_count);
+        let follows = record.stream == last.stream && record.first_sequence == last.next_sequence();
         if !follows || bytes > MAX_BYTES {
             break;
         }

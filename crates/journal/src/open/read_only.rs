@@ -6,7 +6,7 @@
 //! Invariant: every event in the log is visible; events whose index rows were lost in a crash are
 //! indexed in memory.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,11 +19,12 @@ use super::directory::Directory;
 use super::format_version::FormatVersion;
 use crate::disk::overlay::Overlay;
 use crate::disk::rocks::RocksDisk;
-use crate::format::disk::{Batch, Durability, Scan, Table};
+use crate::format::disk::{Batch, Durability};
 use crate::format::rows;
 use crate::format::types::{
     Applied, AppliedRecord, Identity, JournalOptions, LogPayload, OpenError,
 };
+use crate::read::listing::first_stream;
 use crate::read::pool::ReadPool;
 use crate::write::expiry_clock::ExpiryClock;
 use crate::write::index;
@@ -182,21 +183,6 @@ impl Shared {
             None => rows::streams_start(shard).to_vec(),
         };
         let to = rows::shard_start(shard.saturating_add(1)).to_vec();
-        let scan = Scan {
-            table: Table::Index,
-            from: &from,
-            to: &to,
-            within_stream: false,
-        };
-        let mut next = None;
-        let scanned = self.disk.scan(scan, &mut |key, _| {
-            next = rows::parse_stream_name(key);
-            match next {
-                None => ControlFlow::Continue(()),
-                Some(_) => ControlFlow::Break(()),
-            }
-        });
-        scanned.map_err(|error| state.read_failed("the index", error))?;
-        Ok(next)
+        first_stream(&*self.disk, &from, &to).map_err(|error| state.read_failed("the index", error))
     }
 }

@@ -80,7 +80,7 @@ impl Salvage<'_> {
             for record in self.entry(index).0 {
                 visit(&record, self.is_erased(&record.stream))?;
                 if loss.may_be_incomplete && !erasure::claims::is_sparse(&record.stream) {
-                    let next = record.first_sequence + u64::from(record.event_count);
+                    let next = record.next_sequence();
                     let expected = next_sequences.insert(record.stream.clone(), next);
                     loss.add(record.stream, expected.unwrap_or(1)..record.first_sequence);
                 }

@@ -7,7 +7,7 @@ use phalanx_actors::replay::ports::JournalError;
 
 use super::stream::Located;
 use crate::Journal;
-use crate::format::disk::{Scan, Table};
+use crate::format::disk::{Disk, DiskError, Scan, Table};
 use crate::format::rows;
 use crate::write::shard::Shard;
 
@@ -33,22 +33,8 @@ impl Journal {
         }
         let mut found = Vec::new();
         while found.len() < limit && from < to {
-            let scan = Scan {
-                table: Table::Index,
-                from: &from,
-                to: &to,
-                within_stream: false,
-            };
-            let mut next = None;
-            let scanned = shared.disk.scan(scan, &mut |key, _| {
-                next = rows::parse_stream_name(key);
-                match next {
-                    None => ControlFlow::Continue(()),
-                    Some(_) => ControlFlow::Break(()),
-                }
-            });
-            scanned.map_err(|error| shard.read_failed(WHAT, error))?;
-            let Some(stream) = next else {
+            let next = first_stream(&*shared.disk, &from, &to);
+            let Some(stream) = next.map_err(|error| shard.read_failed(WHAT, error))? else {
                 break;
             };
             from = rows::after_stream(shard.id, &stream);
@@ -83,4 +69,27 @@ impl Journal {
             .map_err(|error| shard.corrupt(WHAT, error))?;
         Ok(run.map(|run| run.next_sequence().saturating_sub(1)))
     }
+}
+
+/// The first stream that has an index row with a key in `from..to`.
+pub(crate) fn first_stream(
+    disk: &dyn Disk,
+    from: &[u8],
+    to: &[u8],
+) -> Result<Option<StreamName>, DiskError> {
+    let scan = Scan {
+        table: Table::Index,
+        from,
+        to,
+        within_stream: false,
+    };
+    let mut first = None;
+    disk.scan(scan, &mut |key, _| {
+        first = rows::parse_stream_name(key);
+        match first {
+            None => ControlFlow::Continue(()),
+            Some(_) => ControlFlow::Break(()),
+        }
+    })?;
+    Ok(first)
 }

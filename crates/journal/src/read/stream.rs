@@ -117,10 +117,7 @@ impl Shared {
                 open_run(shard, stream, located, run, &mut records)?;
             }
             // The first log row may include records before `from_sequence`.
-            let before = |record: &Record| {
-                let next = record.first_sequence + u64::from(record.event_count);
-                next <= from_sequence
-            };
+            let before = |record: &Record| record.next_sequence() <= from_sequence;
             let skip = records.iter().take_while(|record| before(record)).count();
             records.drain(..skip);
             let new = records.iter().skip(begun.saturating_sub(skip));

@@ -272,7 +272,7 @@ impl DeadLetters {
                     }
                     window.push(message, true);
                 }
-                letter.read_to = Some((record.first_sequence + u64::from(record.event_count), 0));
+                letter.read_to = Some((record.next_sequence(), 0));
             }
         }
         for stream in finished {

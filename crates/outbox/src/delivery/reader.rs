@@ -105,7 +105,7 @@ impl Reader {
             // The checkpoint may fall between two events of a record, so skip the events up to it.
             let passed = (settled + 1).saturating_sub(record.first_position);
             let from = (record.first_sequence + passed, 0).max(acknowledged.next(stream));
-            let needs_delivery = from.0 <= last_sequence(&record) && !letters.holds_back(stream);
+            let needs_delivery = from.0 <= record.last_sequence() && !letters.holds_back(stream);
             if needs_delivery && window.accepts(stream) {
                 for message in self.mapper.messages(&**journal, &record, from).await? {
                     window.push(message, false);
@@ -115,7 +115,7 @@ impl Reader {
                     from,
                     position: record.first_position + (from.0 - record.first_sequence),
                     time_us: record.time_us,
-                    last_sequence: last_sequence(&record),
+                    last_sequence: record.last_sequence(),
                     last_position: record.last_position(),
                 };
                 window.push_backlog(stream, events);
@@ -166,7 +166,7 @@ impl Reader {
             for message in self.mapper.messages(journal, record, backlog.from).await? {
                 window.push(message, false);
             }
-            backlog.from = (last_sequence(record) + 1, 0);
+            backlog.from = (record.next_sequence(), 0);
             (backlog.position, backlog.time_us) = (record.last_position(), record.time_us);
         }
         if backlog.events() > 0 {
@@ -174,8 +174,4 @@ impl Reader {
         }
         Ok(records.len())
     }
-}
-
-fn last_sequence(record: &Record) -> u64 {
-    (record.first_sequence + u64::from(record.event_count)).saturating_sub(1)
 }

@@ -288,7 +288,7 @@ impl Sampler<'_> {
         }
         let mut records = self.heads[stream].clone();
         records.retain(|(_, it)| it.first_sequence <= *sequence);
-        let Some(next) = records.last().map(|(_, it)| next_sequence(it)) else {
+        let Some(next) = records.last().map(|(_, it)| it.next_sequence()) else {
             return Ok(None);
         };
         if next <= *sequence {
@@ -321,12 +321,12 @@ impl Sampler<'_> {
         loop {
             let page = self.shared.streams.read(shard, stream, from, until).await;
             let mut page = page.map_err(|reason| SampleError::Unreadable { reason })?;
-            page.retain(|it| next_sequence(it) > from);
+            page.retain(|it| it.next_sequence() > from);
             if page.is_empty() {
                 return Ok(records);
             }
             for record in page {
-                (from, bytes) = (next_sequence(&record), bytes + record.bytes.len());
+                (from, bytes) = (record.next_sequence(), bytes + record.bytes.len());
                 records.push((shard, record));
                 if records.len() == most || bytes >= HEAD_BYTES {
                     return Ok(records);
@@ -346,8 +346,4 @@ impl Sampler<'_> {
         };
         blocking::run(move || without_panic_log(run)).await
     }
-}
-
-fn next_sequence(record: &Record) -> u64 {
-    record.first_sequence + u64::from(record.event_count)
 }

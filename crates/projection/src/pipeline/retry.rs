@@ -94,7 +94,7 @@ impl StreamPage {
                 .await?;
             page.is_last = read.is_empty();
             for record in read {
-                let next_sequence = record.first_sequence + u64::from(record.event_count);
+                let next_sequence = record.next_sequence();
                 if record.first_position > until || next_sequence <= page.next_sequence {
                     page.is_last = true;
                     break;

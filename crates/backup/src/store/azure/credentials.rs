@@ -1,9 +1,7 @@
 //! Azure credentials: an account key or a SAS token from `backup.credentials_file`, or a workload identity.
 
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 
 use object_store::CredentialProvider;
@@ -45,25 +43,18 @@ impl Credentials {
     }
 }
 
+#[async_trait::async_trait]
 impl CredentialProvider for Credentials {
     type Credential = AzureCredential;
 
-    fn get_credential<'this, 'future>(
-        &'this self,
-    ) -> Pin<Box<dyn Future<Output = object_store::Result<Arc<AzureCredential>>> + Send + 'future>>
-    where
-        'this: 'future,
-        Self: 'future,
-    {
-        Box::pin(async move {
-            match self {
-                Self::File(file) => {
-                    let text = tokio::fs::read_to_string(file).await;
-                    parse_file(file, text).map(Arc::new).map_err(store_error)
-                }
-                Self::Identity(identity) => identity.access_token().await.map_err(store_error),
+    async fn get_credential(&self) -> object_store::Result<Arc<AzureCredential>> {
+        match self {
+            Self::File(file) => {
+                let text = tokio::fs::read_to_string(file).await;
+                parse_file(file, text).map(Arc::new).map_err(store_error)
             }
-        })
+            Self::Identity(identity) => identity.access_token().await.map_err(store_error),
+        }
     }
 }
 
