@@ -35,7 +35,6 @@ use std::time::Duration;
 use harness::http::{Request, Response};
 use harness::node::{Node, NodeSetup};
 use harness::{client, temp_dir};
-use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -105,20 +104,12 @@ fn write_policy(directory: &Path) -> PathBuf {
     file
 }
 
-fn bearing(token: &str, request: Request) -> Request {
-    request.header("Authorization", &format!("Bearer {token}"))
-}
-
 fn by(principal: &str, request: Request) -> Request {
-    bearing(&token(principal), request)
+    request.bearer(&token(principal))
 }
 
 fn open_account(id: &str, owner: &str) -> Request {
-    let body = json!({"owner": owner, "currency": "EUR"}).to_string();
-    by(
-        "root",
-        Request::command("account", id, "OpenAccount", body).key("open"),
-    )
+    by("root", client::open_for(id, owner))
 }
 
 /// A node with an access policy, by default [`policy`].

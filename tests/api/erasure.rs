@@ -34,8 +34,7 @@ fn ok(response: &Response) -> Value {
 }
 
 fn open(id: &str) -> Request {
-    let body = json!({"owner": MARKER, "currency": "EUR"}).to_string();
-    Request::command("account", id, "OpenAccount", body).key("open")
+    client::open_for(id, MARKER)
 }
 
 fn close(id: &str) -> Request {

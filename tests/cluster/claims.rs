@@ -110,9 +110,7 @@ struct User(&'static str, SocketAddr);
 
 impl User {
     fn sign(self, request: &Request) -> Request {
-        request
-            .clone()
-            .header("Authorization", &format!("Bearer {}", token(self.0)))
+        request.clone().bearer(&token(self.0))
     }
 
     fn once(self, request: &Request) -> Response {

@@ -127,7 +127,7 @@ impl Policy {
     }
 
     pub(crate) fn sign(&self, request: Request) -> Request {
-        request.header("Authorization", &format!("Bearer {}", self.token))
+        request.bearer(&self.token)
     }
 }
 

@@ -179,9 +179,7 @@ fn fill_from(client: u64, address: SocketAddr) -> Vec<String> {
 
 /// An account whose owner has a name that does not compress.
 fn large_account(id: &str) -> Request {
-    let owner = large_owner(id);
-    let body = format!(r#"{{"owner":"{owner}","currency":"EUR"}}"#);
-    Request::command("account", id, "OpenAccount", body).key("open")
+    client::open_for(id, &large_owner(id))
 }
 
 /// Letters without a pattern, the same for the same id.

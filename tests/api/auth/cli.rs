@@ -8,7 +8,7 @@ use harness::http::Request;
 use harness::node::binary;
 use harness::{temp_dir, wait};
 
-use super::{SOON, Secured, bearing, sha256};
+use super::{SOON, Secured, sha256};
 
 /// The binary, without a token or a CA from the environment.
 pub(super) fn phalanx(directory: &Path) -> Command {
@@ -49,7 +49,7 @@ fn a_new_token_has_the_claims_that_it_was_given() {
     }
     let (code, token, said) = new(&["org.id=a=\"b\",c", "teams=red", "teams=7"]);
     assert_eq!(code, 0, "{said}");
-    let whoami = bearing(token.trim(), Request::get("/v1/whoami?permissions=true"));
+    let whoami = Request::get("/v1/whoami?permissions=true").bearer(token.trim());
     let claims = wait::until("the token works", SOON, || {
         secured.node.send(&whoami).json().get("claims").cloned()
     });
@@ -107,7 +107,7 @@ fn a_new_token_works_without_a_restart_and_only_its_hash_is_kept() {
     let caller = wait::until("the token works", SOON, || {
         let answer = secured
             .node
-            .send(&bearing(token.trim(), Request::get("/v1/whoami")));
+            .send(&Request::get("/v1/whoami").bearer(token.trim()));
         (answer.status == 200).then(|| answer.json())
     });
     assert_eq!(

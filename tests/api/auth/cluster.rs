@@ -7,7 +7,7 @@ use harness::http::{Client, Request};
 use harness::{client, temp_dir, wait};
 use serde_json::{Value, json};
 
-use super::{SOON, bearing, by, ids, open_account, token, write_policy};
+use super::{SOON, by, ids, open_account, token, write_policy};
 use crate::cases::assert_problem;
 
 const PUBLIC: [&str; 5] = [
@@ -74,7 +74,7 @@ fn walk_every_route(http: &mut Client) {
                 continue;
             }
             assert_eq!(operation["security"], json!([{"bearer": []}]), "{what}");
-            for answer in [anonymous, http.send(&bearing("wrong", request.clone()))] {
+            for answer in [anonymous, http.send(&request.clone().bearer("wrong"))] {
                 assert_eq!(answer.status, 401, "{what}");
                 assert_problem(&answer, 401, "unauthenticated");
                 assert!(

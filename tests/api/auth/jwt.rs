@@ -9,7 +9,7 @@ use harness::{temp_dir, tools, wait};
 use serde_json::{Value, json};
 
 use super::providers::site::Site;
-use super::{SOON, Secured, bearing};
+use super::{SOON, Secured};
 use crate::cases::assert_problem;
 
 /// The output of `make_jwts.py`; `None` skips the test.
@@ -27,7 +27,7 @@ fn make_jwts(test: &str, issuer: &str) -> Option<Value> {
 }
 
 fn whoami(secured: &Secured, jwt: &Value) -> Response {
-    let request = bearing(jwt.as_str().unwrap(), Request::get("/v1/whoami"));
+    let request = Request::get("/v1/whoami").bearer(jwt.as_str().unwrap());
     secured.node.send_once(&request)
 }
 

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use self::model::{Caller, MODULE, Pattern, Permission, draw_rows, text_of};
 use self::reads::{Outcome, Read};
-use super::{SOON, Secured, bearing, block, by, sha256};
+use super::{SOON, Secured, block, by, sha256};
 
 const CALLERS: usize = 12;
 const CHANGES: &str = "/v1/views/bills/changes";
@@ -104,12 +104,12 @@ impl Trial {
         let http = &mut self.site.node.client();
         let mut outcomes = Vec::new();
         for read in reads {
-            let answer = http.send(&bearing(token, read.request()));
+            let answer = http.send(&read.request().bearer(token));
             outcomes.push(("GET", read, read.outcome(&answer)));
         }
         let followed = || reads.iter().filter(|it| !matches!(it, Read::Csv));
         let queries: Value = followed().map(|it| (it.path(), it.path())).collect();
-        let request = bearing(token, live::request(&queries, &json!({})));
+        let request = live::request(&queries, &json!({})).bearer(token);
         let mut live = Live::send(self.site.node.address, &request);
         for read in followed() {
             let seen = live.until(&read.path(), |seen| {
@@ -154,7 +154,7 @@ impl Trial {
     fn check_changes(&mut self, before: &[Value], after: &[Value]) {
         let mut streams = Vec::new();
         for Stage { caller, token } in self.callers.iter().flatten() {
-            let request = bearing(token, Request::get(CHANGES));
+            let request = Request::get(CHANGES).bearer(token);
             match Stream::try_send(self.site.node.address, &request) {
                 Ok(mut stream) if caller.may_ask("bills") => {
                     assert_eq!(stream.told().kind, "reset");

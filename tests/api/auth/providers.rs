@@ -18,7 +18,7 @@ use harness::http::{Request, Response};
 use harness::wait;
 use serde_json::{Value, json};
 
-use super::{SOON, Secured, bearing};
+use super::{SOON, Secured};
 use crate::cases::assert_problem;
 
 /// An `[[auth.issuers]]` block for the audience `phalanx`. `keys` holds extra TOML settings.
@@ -45,12 +45,12 @@ fn ada(issuer: &str, changes: &Value) -> Value {
 fn whoami(secured: &Secured, jwt: &str) -> Response {
     secured
         .node
-        .send_once(&bearing(jwt, Request::get("/v1/whoami")))
+        .send_once(&Request::get("/v1/whoami").bearer(jwt))
 }
 
 /// The JWT's principal and roles. Retries a 503: the first key fetch may time out on a busy machine.
 fn caller(secured: &Secured, jwt: &str) -> Value {
-    let answer = secured.node.send(&bearing(jwt, Request::get("/v1/whoami")));
+    let answer = secured.node.send(&Request::get("/v1/whoami").bearer(jwt));
     assert_eq!(answer.status, 200, "{}", answer.text());
     json!([answer.json()["principal"], answer.json()["roles"]])
 }

@@ -62,7 +62,7 @@ fn a_ticket_opens_the_streams_of_its_token_and_nothing_else() {
         let refused = send(method, format!("{target}?ticket={root}"));
         assert_problem(&refused, 401, "unauthenticated");
     }
-    let as_token = super::bearing(&root, Request::get("/v1/whoami"));
+    let as_token = Request::get("/v1/whoami").bearer(&root);
     assert_eq!(secured.node.send(&as_token).status, 401);
     let (prefix, key) = root.split_at("pst_1_".len());
     for wrong in [

@@ -7,7 +7,7 @@ use harness::sse::Stream;
 use harness::{client, wait};
 use jiff::{SignedDuration, Timestamp};
 
-use super::{SOON, Secured, bearing, block, policy, token};
+use super::{SOON, Secured, block, policy, token};
 use crate::cases::{Fixture, assert_problem};
 
 const WHOAMI: &str = "/v1/whoami";
@@ -33,7 +33,7 @@ fn only_one_bearer_token_in_the_header_counts_and_none_is_logged() {
         with(&format!("Basic {good}")),
         with(&format!("Bearer {good}x")),
         with(&format!("Bearer {}", super::sha256(&good))),
-        bearing(&good, with(&format!("Bearer {good}"))),
+        with(&format!("Bearer {good}")).bearer(&good),
         Request::get(&format!("{WHOAMI}?access_token={good}")),
         Request::get("/v1/nothing"),
     ] {
@@ -165,7 +165,7 @@ fn each_principal_has_a_rate_limit_of_its_own() {
 #[test]
 fn without_a_policy_nobody_is_asked_and_nothing_is_audited() {
     let fixture = Fixture::new();
-    let caller = fixture.send(&bearing("anything", Request::get(WHOAMI)));
+    let caller = fixture.send(&Request::get(WHOAMI).bearer("anything"));
     assert_eq!(
         caller.json(),
         serde_json::json!({"principal": null, "roles": []})

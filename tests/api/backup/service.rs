@@ -39,8 +39,7 @@ fn a_single_node_does_not_serve_a_copy_that_is_older_than_its_backup() {
     fill(&site, &node);
     node.stop();
     let copy = setup.data_dir.with_extension("copy");
-    let mut copying = std::process::Command::new("cp");
-    harness::tools::run(copying.arg("-a").arg(&setup.data_dir).arg(&copy));
+    harness::tools::copy_directory(&setup.data_dir, &copy);
     let mut node = setup.start();
     client::store(&mut node.client(), &client::deposit("a-1", 100));
     node.stop();

@@ -4,18 +4,11 @@ use harness::client;
 use harness::http::{Request, Response};
 use serde_json::{Value, json};
 
+use super::open;
 use crate::cases::Fixture;
 
 fn command(id: &str, command: &str, body: Value) -> Request {
     Request::command("account", id, command, body.to_string())
-}
-
-fn open(id: &str) -> Request {
-    command(
-        id,
-        "OpenAccount",
-        json!({"owner": "ada", "currency": "EUR"}),
-    )
 }
 
 fn deposit(id: &str, amount_cents: i64) -> Request {

@@ -3,12 +3,8 @@
 use harness::client;
 use harness::http::Request;
 
+use super::open;
 use crate::cases::{Fixture, case, run};
-
-fn open(encoded_id: &str) -> Request {
-    let body = r#"{"owner":"ada","currency":"EUR"}"#;
-    Request::command("account", encoded_id, "OpenAccount", body)
-}
 
 #[test]
 fn ids_of_the_allowed_letters_are_taken_and_all_others_are_refused() {

@@ -196,7 +196,7 @@ fn a_secret_in_a_header_or_body_reaches_no_log() {
             "Deposit",
             format!(r#"{{"amount_cents":"{secret}"}}"#),
         ),
-        client::fresh("s-1").header("Authorization", &format!("Bearer {secret}")),
+        client::fresh("s-1").bearer(secret),
         client::fresh("s-1").header("Cookie", &format!("session={secret}")),
     ];
     for request in &requests {

@@ -42,7 +42,7 @@ fn signed(event: &Value, secret: &str) -> Request {
 }
 
 fn by(token: &str, request: Request) -> Request {
-    request.header("Authorization", &format!("Bearer {token}"))
+    request.bearer(token)
 }
 
 /// Each token is its principal's name.

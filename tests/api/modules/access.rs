@@ -38,7 +38,7 @@ pub(crate) fn policy_of(callers: &[(&str, &str)]) -> String {
 }
 
 pub(crate) fn by(principal: &str, request: Request) -> Request {
-    request.header("Authorization", &format!("Bearer {principal}"))
+    request.bearer(principal)
 }
 
 /// One deployment of these fixtures.

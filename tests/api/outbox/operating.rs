@@ -7,13 +7,7 @@ use harness::backup::Ran;
 use harness::{node, wait};
 use serde_json::{Value, json};
 
-use super::support::{Publisher, SOON, amounts, is_caught_up, subscribe};
-
-fn pulled() -> Publisher {
-    let mut site = Publisher::start(|_| String::new());
-    subscribe(&mut site.http, "s", None);
-    site
-}
+use super::support::{Publisher, SOON, amounts, is_caught_up, pulled};
 
 /// Pulls until the status satisfies `holds`. Refuses the amount `refused`, and returns the other events.
 fn work(site: &mut Publisher, refused: i64, holds: impl Fn(&Value) -> bool) -> Vec<Value> {

@@ -6,13 +6,7 @@ use harness::client;
 use harness::http::Request;
 use serde_json::{Value, json};
 
-use super::support::{Publisher, amounts, assert_complete, is_caught_up, subscribe};
-
-fn pulled() -> Publisher {
-    let mut site = Publisher::start(|_| String::new());
-    subscribe(&mut site.http, "s", None);
-    site
-}
+use super::support::{amounts, assert_complete, is_caught_up, pulled};
 
 fn events(batch: &Value) -> &[Value] {
     batch["events"].as_array().unwrap()

@@ -11,7 +11,7 @@ use harness::receiver::Receiver;
 use harness::{client, wait};
 use serde_json::{Value, json};
 
-use super::support::{Publisher, SOON, is_caught_up, subscribe, webhook};
+use super::support::{Publisher, SOON, amount, is_caught_up, sorted_amounts, subscribe, webhook};
 
 /// Each node has its own backup directory.
 fn store(site: &Publisher) -> PathBuf {
@@ -57,10 +57,6 @@ fn restored(
     site
 }
 
-fn amount(event: &Value) -> i64 {
-    event["data"]["amount_cents"].as_i64().unwrap()
-}
-
 /// Pulls and acknowledges one batch, refusing the amount `refused`.
 fn pull(site: &mut Publisher, refused: i64) -> Vec<Value> {
     let batch = site.act("pull?wait=100ms", json!({}));
@@ -83,12 +79,6 @@ fn drain(site: &mut Publisher, refused: i64) -> Vec<Value> {
         (!is_retrying && is_caught_up(&site.wait_status(|_| true))).then_some(())
     });
     events
-}
-
-fn sorted_amounts(events: &[Value]) -> Vec<i64> {
-    let mut amounts: Vec<i64> = events.iter().map(amount).collect();
-    amounts.sort_unstable();
-    amounts
 }
 
 /// Pays the amounts into 20 accounts in turn.

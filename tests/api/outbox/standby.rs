@@ -9,7 +9,7 @@ use harness::standby::Site;
 use harness::{client, wait};
 use serde_json::{Value, json};
 
-use super::support::{SOON, is_caught_up, subscribe, wait_status, webhook};
+use super::support::{SOON, amount, is_caught_up, sorted_amounts, subscribe, wait_status, webhook};
 
 const LETTERS: &str = "/v1/subscriptions/s/dead-letters";
 
@@ -33,16 +33,6 @@ fn pay(site: &Site, amounts: Range<i64>) {
 fn act(site: &Site, action: &str, body: Value) -> Value {
     let target = format!("/v1/subscriptions/s/{action}");
     site.ok(&Request::post(&target, body.to_string())).json()
-}
-
-fn amount(event: &Value) -> i64 {
-    event["data"]["amount_cents"].as_i64().unwrap()
-}
-
-fn sorted_amounts(events: &[Value]) -> Vec<i64> {
-    let mut amounts: Vec<i64> = events.iter().map(amount).collect();
-    amounts.sort_unstable();
-    amounts
 }
 
 #[test]

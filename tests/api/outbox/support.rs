@@ -200,3 +200,20 @@ pub(super) fn assert_libraries_read(test: &str, messages: &[Value], secrets: &[&
     let mut python = Command::new(bin.join("python"));
     tools::run(python.arg(program).arg(file).args(secrets));
 }
+
+/// A node with the pull subscription `s`.
+pub(super) fn pulled() -> Publisher {
+    let mut site = Publisher::start(|_| String::new());
+    subscribe(&mut site.http, "s", None);
+    site
+}
+
+pub(super) fn amount(event: &Value) -> i64 {
+    event["data"]["amount_cents"].as_i64().unwrap()
+}
+
+pub(super) fn sorted_amounts(events: &[Value]) -> Vec<i64> {
+    let mut amounts: Vec<i64> = events.iter().map(amount).collect();
+    amounts.sort_unstable();
+    amounts
+}

@@ -1,12 +1,11 @@
 //! Positions and SSE ids are refused exactly if they come from a different history.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 use harness::client;
 use harness::http::Request;
 use harness::sse::Stream;
+use harness::tools::copy_directory;
 
 use crate::cases::{Fixture, assert_problem};
 
@@ -44,11 +43,6 @@ fn deposit(fixture: &Fixture, times: usize) -> Ids {
         watch: first_id(WATCH),
         changes: first_id(CHANGES),
     }
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.expect("cp starts").success());
 }
 
 fn assert_unknown(fixture: &Fixture, request: &Request) {

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use harness::backup::{Ran, point, restore};
 use harness::clock::FakeClock;
@@ -73,8 +72,7 @@ fn a_source_whose_data_alone_is_put_back_objects_through_its_backup() {
     source.kill();
     let disks = Vec::from_iter(source.cluster.setups.iter().map(|it| it.data_dir.clone()));
     for path in &disks {
-        let snapshot = path.with_extension("snapshot");
-        tools::run(Command::new("cp").arg("-a").arg(path).arg(snapshot));
+        tools::copy_directory(path, &path.with_extension("snapshot"));
     }
     let mut source = source.serving();
     source.ok(&client::deposit("a", 1000));
@@ -190,8 +188,7 @@ fn a_standby_copies_nothing_more_from_a_source_that_is_put_back_from_a_snapshot(
     source.kill();
     let disk = [source.cluster.setups[0].data_dir.clone(), source.store()];
     for path in &disk {
-        let snapshot = path.with_extension("snapshot");
-        tools::run(Command::new("cp").arg("-a").arg(path).arg(snapshot));
+        tools::copy_directory(path, &path.with_extension("snapshot"));
     }
     let mut source = source.serving();
     source.ok(&client::deposit("a", 1000));

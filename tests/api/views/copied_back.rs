@@ -3,9 +3,8 @@
 use std::fs;
 
 use harness::node::{Node, NodeSetup};
+use harness::tools::copy_directory;
 use harness::{client, temp_dir, views};
-
-use super::postgres_history::copy;
 
 /// Opens an account, and gives the ids in the view.
 fn open(node: &Node, id: &str) -> Vec<String> {
@@ -26,7 +25,7 @@ fn views_that_are_ahead_of_the_log_are_built_again_and_those_of_a_whole_copy_sta
         let mut node = setup.start();
         open(&node, id);
         node.stop();
-        copy(&setup.data_dir, to);
+        copy_directory(&setup.data_dir, to);
     }
     for entry in fs::read_dir(&whole).unwrap().map(Result::unwrap) {
         if entry.file_name().to_str().unwrap().starts_with("views.") {

@@ -1,13 +1,12 @@
 //! A node neither serves nor changes rows that come from a different event history.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::postgres::Postgres;
+use harness::tools::copy_directory;
 use harness::{client, skipped, temp_dir, views, wait};
 
 use super::postgres_urls::connects;
@@ -43,11 +42,6 @@ impl SharedDatabase {
     fn sql(&self, text: &str) -> String {
         self.server.sql(&self.database, text)
     }
-}
-
-pub(super) fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.expect("cp runs").success());
 }
 
 /// Pays into the account `a`, which is opened if need be, and gives its balance in the view.
@@ -104,7 +98,7 @@ fn a_directory_that_was_copied_back_refuses_the_later_rows_however_far_it_grows(
     let mut node = setup.start();
     assert_eq!(deposit(&node, 5), 5);
     node.stop();
-    copy(&setup.data_dir, &earlier);
+    copy_directory(&setup.data_dir, &earlier);
     assert_eq!(deposit(&setup.start(), 100), 105);
 
     let setup = setup.data_in(&earlier);
@@ -158,7 +152,7 @@ fn a_copy_that_runs_beside_its_original_stops_answering_once_they_differ() {
         is_recorded.then_some(())
     });
     original.stop();
-    copy(&first.data_dir, &second.data_dir);
+    copy_directory(&first.data_dir, &second.data_dir);
     let original = first.start();
     assert_eq!(connects(&original), Ok(()));
     let twin = second.start();

@@ -52,12 +52,6 @@ fn series(cluster: &Cluster, node: u64, name: &str) -> BTreeMap<String, f64> {
     text.lines().filter_map(sample).collect()
 }
 
-fn open(cluster: &Cluster, node: u64, target: &str) -> Stream {
-    wait::until("a stream opens", SOON, || {
-        Stream::try_open(cluster.address(node), target, None).ok()
-    })
-}
-
 /// Reads an event, which must be the next one of its account, and returns that account.
 fn read_in_order(stream: &mut Stream, seen: &mut BTreeMap<String, usize>) -> String {
     let event = stream.event();
@@ -84,7 +78,7 @@ fn a_gateway_polls_no_replica_without_a_reader_and_one_with_a_reader() {
     }
     assert_eq!(cluster.node(gateway).metric(POLLS), Some(0.0));
 
-    let mut stream = open(&cluster, gateway, "/v1/events?after=now");
+    let mut stream = cluster.stream(gateway, "/v1/events?after=now");
     for round in 0..ROUNDS {
         let stored = deposit(format!("read-{round}"));
         assert_eq!(stream.event()["position"], stored.json()["position"]);
@@ -106,7 +100,7 @@ fn three_nodes_grow_to_nine_under_load_and_a_stream_outlives_its_source() {
     let directory = temp_dir();
     let mut cluster = Cluster::started_with(directory.path(), |setup| plain(setup, SHARDS));
     let accounts = accounts(&cluster);
-    let mut stream = open(&cluster, READER, "/v1/events");
+    let mut stream = cluster.stream(READER, "/v1/events");
     let reader = thread::spawn(move || {
         let (mut seen, last) = (BTreeMap::new(), format!("/{LAST}"));
         while !read_in_order(&mut stream, &mut seen).ends_with(&last) {}

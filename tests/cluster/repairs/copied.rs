@@ -4,18 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use harness::cluster::Cluster;
-use harness::fault::run;
+use harness::tools::copy_directory;
 use harness::{client, temp_dir};
 
 use super::{ILL, cluster_of, quick_elections, start_ready};
-
-fn copy(from: &Path, to: &Path) {
-    run(
-        "cp",
-        &["-a", &from.to_string_lossy(), &to.to_string_lossy()],
-    )
-    .expect("a copy");
-}
 
 /// A stopped cluster in which only nodes 1 and 3 stored a deposit, and node 3 was then put back to before it.
 fn with_forgotten_deposit(directory: &Path) -> Cluster {
@@ -27,7 +19,7 @@ fn with_forgotten_deposit(directory: &Path) -> Cluster {
     cluster.transfer(0, 1);
     cluster.kill(ILL);
     let (data, old) = (cluster.setups[2].data_dir.clone(), directory.join("old"));
-    copy(&data, &old);
+    copy_directory(&data, &old);
     start_ready(&mut cluster, &[ILL]);
     cluster.kill(2);
     cluster.store_at(1, &client::deposit("a", 7).key("acknowledged"));
@@ -79,7 +71,7 @@ fn a_cluster_whose_directories_were_all_copied_starts_from_the_longest_log() {
     let mut cluster = with_forgotten_deposit(directory.path());
     cluster.set_up(|setup| {
         let moved = setup.data_dir.with_file_name("moved");
-        copy(&setup.data_dir, &moved);
+        copy_directory(&setup.data_dir, &moved);
         setup.data_in(&moved)
     });
     cluster.start_all();

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use harness::cluster::{Cluster, SOON};
-use harness::fault::run;
 use harness::node::was_killed;
+use harness::tools::copy_directory;
 use harness::{build, client, seeded, temp_dir, wait};
 
 use crate::repairs::{ILL, LoadedCluster, refuses, wait_lasting};
@@ -98,11 +98,7 @@ fn a_follower_whose_directory_was_put_back_gets_again_what_it_had_confirmed() {
         cluster.setups[2].data_dir.clone(),
         directory.path().join("backup"),
     );
-    run(
-        "cp",
-        &["-a", &data.to_string_lossy(), &backup.to_string_lossy()],
-    )
-    .expect("a copy");
+    copy_directory(&data, &backup);
     let accounts = cluster.open_accounts(20);
     cluster.start(ILL);
     cluster.wait_same_logs();

@@ -16,8 +16,7 @@ fn total(cluster: &Cluster, metric: &str) -> f64 {
 
 /// Its event fills a block of the log, so that no other account's read brings it into the cache.
 fn open(id: &str) -> Request {
-    let body = serde_json::json!({"owner": "o".repeat(9_000), "currency": "EUR"});
-    Request::command("account", id, "OpenAccount", body.to_string()).key("open")
+    client::open_for(id, &"o".repeat(9_000))
 }
 
 /// Reads a key, a stream and a past state, none of which is in memory.

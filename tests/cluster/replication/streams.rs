@@ -1,12 +1,12 @@
 //! Streams of events at nodes that hear of commits later than clients do.
 
 use std::fs;
-use std::process::Command;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::node::NodeSetup;
 use harness::sse::Stream;
+use harness::tools::copy_directory;
 use harness::{client, ports, temp_dir, wait};
 
 #[test]
@@ -24,13 +24,6 @@ fn a_stream_from_now_on_shows_nothing_that_was_acknowledged_before_at_any_node()
     }
 }
 
-/// Opens a stream as soon as its shards have leaders.
-fn open(cluster: &Cluster, node: u64, target: &str) -> Stream {
-    wait::until("a stream opens", SOON, || {
-        Stream::try_open(cluster.address(node), target, None).ok()
-    })
-}
-
 /// Node 3 can connect to the others, but no leader can connect to it, as behind a firewall.
 #[test]
 fn a_node_that_nobody_finds_fetches_the_events_itself() {
@@ -42,7 +35,7 @@ fn a_node_that_nobody_finds_fetches_the_events_itself() {
     cluster.setups[2].cluster_address = ports::free_address();
     cluster.start(3);
     cluster.store_at(3, &client::deposit(id, 1).key("first"));
-    let mut stream = open(&cluster, 3, "/v1/events?after=now");
+    let mut stream = cluster.stream(3, "/v1/events?after=now");
     for round in 0..3 {
         let stored = cluster.store_at(3, &client::deposit(id, 1).key(&round.to_string()));
         let position = stored.json()["position"].clone();
@@ -74,14 +67,12 @@ fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
     let copy = |node: u64| directory.path().join(format!("copy-{node}"));
     for (node, setup) in (1..).zip(cluster.setups.clone()) {
         cluster.kill(node);
-        let paths = [setup.data_dir, copy(node)];
-        let copied = Command::new("cp").arg("-a").args(paths).status();
-        assert!(copied.expect("cp starts").success());
+        copy_directory(&setup.data_dir, &copy(node));
     }
     // Stores events, and returns requests that resume after the last one: with a checksum, without,
     // and a fresh read.
     let go_on = |cluster: &Cluster, branch: &str, count: u64| {
-        let mut stream = open(cluster, 1, "/v1/events");
+        let mut stream = cluster.stream(1, "/v1/events");
         let mut position = String::new();
         for n in 0..count {
             let deposit = client::deposit(id, 1).key(&format!("{branch}-{n}"));

@@ -178,9 +178,7 @@ fn fill(http: &mut Client, n: usize) -> Account {
     let owner: String = (0..OWNER_BYTES)
         .map(|at| char::from(b'a' + ((at * at + at / 7 + n * 31) % 26) as u8))
         .collect();
-    let body = json!({"owner": owner, "currency": "EUR"});
-    let open = Request::command("account", &id, "OpenAccount", body.to_string()).key("open");
-    client::expect_success(http, &open);
+    client::expect_success(http, &client::open_for(&id, &owner));
     let replies: Vec<Response> = (1..=DEPOSITS)
         .map(|amount| {
             let request = client::deposit(&id, amount).key(&format!("deposit-{amount}"));

@@ -47,7 +47,12 @@ fn number(value: &Value) -> Option<u64> {
 
 /// Opens an account.
 pub fn open(id: &str) -> Request {
-    let body = json!({"owner": format!("owner of {id}"), "currency": "EUR"});
+    open_for(id, &format!("owner of {id}"))
+}
+
+/// Opens an account for this owner.
+pub fn open_for(id: &str, owner: &str) -> Request {
+    let body = json!({"owner": owner, "currency": "EUR"});
     Request::command("account", id, "OpenAccount", body.to_string()).key("open")
 }
 

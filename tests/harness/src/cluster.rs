@@ -12,6 +12,7 @@ use tokio::net::TcpListener;
 
 use crate::http::{Client, Request, Response};
 use crate::node::{Node, NodeSetup};
+use crate::sse::Stream;
 use crate::{build, client, ports, settled, wait};
 
 /// For an election, with room for a busy machine.
@@ -218,6 +219,13 @@ impl Cluster {
     /// A client of whichever node can serve.
     pub fn anywhere(&self) -> Client {
         Client::anywhere(&self.addresses()).patient_for(Duration::from_secs(5))
+    }
+
+    /// Opens an event stream at a node, as soon as that node listens.
+    pub fn stream(&self, node: u64, target: &str) -> Stream {
+        wait::until("a stream opens", SOON, || {
+            Stream::try_open(self.address(node), target, None).ok()
+        })
     }
 
     /// Opens accounts `a-0`, `a-1`, ..., waiting for leaders, and returns each one's position.

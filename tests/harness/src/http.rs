@@ -102,6 +102,11 @@ impl Request {
             && (problem["outcome"] == "not_applied" || self.is_repeatable())
     }
 
+    /// Adds a bearer token.
+    pub fn bearer(self, token: &str) -> Self {
+        self.header("Authorization", &format!("Bearer {token}"))
+    }
+
     /// Sets the idempotency key.
     pub fn key(self, key: &str) -> Self {
         self.header("Idempotency-Key", key)

@@ -69,7 +69,7 @@ fn token(role: &str) -> String {
 }
 
 pub fn by(role: &str, request: Request) -> Request {
-    request.header("Authorization", &format!("Bearer {}", token(role)))
+    request.bearer(&token(role))
 }
 
 /// Sends a request as `root`.

@@ -81,6 +81,11 @@ pub fn copy_programs(to: &Path) {
     }
 }
 
+/// Copies a directory with its files' times and modes. `to` must not exist.
+pub fn copy_directory(from: &Path, to: &Path) {
+    run(Command::new("cp").arg("-a").args([from, to]));
+}
+
 /// Runs a program that must succeed.
 pub fn run(command: &mut Command) {
     try_run(command).unwrap_or_else(|error| panic!("{error}"));

@@ -12,8 +12,10 @@ use phalanx_actors::replay::ports::Journal as _;
 use super::effects;
 use super::erasure::{Log, SHARD, records_of, whole_feed};
 use super::kit::{self, Bench, read_all, stream};
-use super::purge::{STEP_BYTES, TIMEOUT, finish, one_step, without_index};
-use crate::{Journal, LogEntry, MemoryDisk, PurgeStep, Survivors};
+use super::purge::{
+    PurgeScene, STEP_BYTES, TIMEOUT, cut_power_at_each_step, finish, one_step, without_index,
+};
+use crate::{Journal, LogEntry, MemoryDisk, PurgeStep};
 
 /// The holders. Each is named in the lasting keys of its records.
 const PURGED: &str = "Rk5WtB8zNq2LvXe7";
@@ -64,7 +66,7 @@ struct Scene {
     purged: Vec<LogEntry>,
 }
 
-impl Scene {
+impl PurgeScene for Scene {
     fn write(bench: &Bench) -> (Self, Journal) {
         let (journal, mut log) = (bench.open(), Log::of(SHARD));
         let entries: [&[(&str, &str)]; 6] = [
@@ -156,31 +158,7 @@ fn a_claim_shows_only_its_survivors_before_during_and_after_the_scan() {
 
 #[test]
 fn a_power_cut_after_any_step_brings_no_record_of_a_claim_back() {
-    let all = Survivors {
-        unsynced_writes: usize::MAX,
-        lazy_writes: usize::MAX,
-    };
-    for survivors in [Survivors::default(), all] {
-        for steps in 0.. {
-            let disk = MemoryDisk::inline();
-            let bench = Bench::memory(disk.clone());
-            let (scene, journal) = Scene::write(&bench);
-            let is_done = (0..steps).any(|_| one_step(&journal) == PurgeStep::Idle);
-            // Crash during the next step's write, or else after that step.
-            disk.crash_in_sync(survivors);
-            journal.purge_step(STEP_BYTES).unwrap();
-            disk.crash(survivors);
-            drop(journal);
-            let journal = scene.restart(&bench);
-            scene.assert_sound(&bench, &journal);
-            finish(&journal);
-            scene.assert_purged(&bench, &journal);
-            if is_done {
-                assert!(steps > 4, "only {steps} steps");
-                break;
-            }
-        }
-    }
+    cut_power_at_each_step::<Scene>();
 }
 
 #[test]

@@ -69,6 +69,44 @@ fn padding() -> String {
     "x".repeat(400)
 }
 
+/// A journal whose log holds a purge record, and what must hold while it is purged.
+pub(super) trait PurgeScene: Sized {
+    fn write(bench: &Bench) -> (Self, Journal);
+    /// Opens the journal, and applies the committed entries.
+    fn restart(&self, bench: &Bench) -> Journal;
+    fn assert_sound(&self, bench: &Bench, journal: &Journal);
+    fn assert_purged(&self, bench: &Bench, journal: &Journal);
+}
+
+/// Cuts the power after each step of the scene's purge in turn, and checks that the purge still ends.
+pub(super) fn cut_power_at_each_step<S: PurgeScene>() {
+    let all = Survivors {
+        unsynced_writes: usize::MAX,
+        lazy_writes: usize::MAX,
+    };
+    for survivors in [Survivors::default(), all] {
+        for steps in 0.. {
+            let disk = MemoryDisk::inline();
+            let bench = Bench::memory(disk.clone());
+            let (scene, journal) = S::write(&bench);
+            let is_done = (0..steps).any(|_| one_step(&journal) == PurgeStep::Idle);
+            // Crash during the next step's write, or else after that step.
+            disk.crash_in_sync(survivors);
+            journal.purge_step(STEP_BYTES).unwrap();
+            disk.crash(survivors);
+            drop(journal);
+            let journal = scene.restart(&bench);
+            scene.assert_sound(&bench, &journal);
+            finish(&journal);
+            scene.assert_purged(&bench, &journal);
+            if is_done {
+                assert!(steps > 4, "only {steps} steps");
+                break;
+            }
+        }
+    }
+}
+
 /// Two shards sharing files. In the first, streams `a` and `later` are erased, but the purge record lists only
 /// `a`.
 struct Scene {
@@ -78,7 +116,7 @@ struct Scene {
     purge: u64,
 }
 
-impl Scene {
+impl PurgeScene for Scene {
     fn write(bench: &Bench) -> (Self, Journal) {
         let journal = bench.open();
         let (mut log, mut other) = (Log::of(SHARD), Log::of(2));
@@ -226,31 +264,7 @@ fn a_purge_of_an_idle_journal_ends_although_reads_overlap_its_compactions() {
 
 #[test]
 fn a_power_cut_after_any_step_loses_nothing_and_the_purge_ends() {
-    let all = Survivors {
-        unsynced_writes: usize::MAX,
-        lazy_writes: usize::MAX,
-    };
-    for survivors in [Survivors::default(), all] {
-        for steps in 0.. {
-            let disk = MemoryDisk::inline();
-            let bench = Bench::memory(disk.clone());
-            let (scene, journal) = Scene::write(&bench);
-            let is_done = (0..steps).any(|_| one_step(&journal) == PurgeStep::Idle);
-            // Crash during the next step's write, or else after that step.
-            disk.crash_in_sync(survivors);
-            journal.purge_step(STEP_BYTES).unwrap();
-            disk.crash(survivors);
-            drop(journal);
-            let journal = scene.restart(&bench);
-            scene.assert_sound(&bench, &journal);
-            finish(&journal);
-            scene.assert_purged(&bench, &journal);
-            if is_done {
-                assert!(steps > 4, "only {steps} steps");
-                break;
-            }
-        }
-    }
+    cut_power_at_each_step::<Scene>();
 }
 
 #[test]

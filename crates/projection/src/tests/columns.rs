@@ -7,7 +7,7 @@ use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
-use super::kit::{World, all};
+use super::kit::{World, all, registry};
 
 static NAMES: LazyLock<Vec<String>> =
     LazyLock::new(|| (1..2000).map(|n| format!("c{n}")).collect());
@@ -50,12 +50,6 @@ impl<const COLUMNS: usize, const XMIN: bool> Projection for Wide<COLUMNS, XMIN> 
     fn subscriptions() -> Subscriptions {
         Subscriptions::default().on::<Account>(Self::handle)
     }
-}
-
-fn registry<P: Projection>() -> ProjectionRegistry {
-    let mut registry = ProjectionRegistry::default();
-    registry.register::<P>().unwrap();
-    registry
 }
 
 async fn holds<const COLUMNS: usize, const XMIN: bool>(world: &mut World) {

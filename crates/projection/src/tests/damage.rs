@@ -2,25 +2,16 @@
 
 use std::path::Path;
 
-use phalanx_actors::views::ProjectionRegistry;
-use phalanx_domain::views::AccountTotals;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::super::*;
-use super::kit::{Accounts, World, at_once, rows, until};
+use super::kit::{World, accounts_and_totals, at_once, rows, until};
 use crate::control::scrubber::{scrub, scrub_within};
 use crate::state::entry::Withheld;
 use crate::store::sqlite::check::check;
 use crate::store::sqlite::file::shows_damage;
-
-fn registry() -> ProjectionRegistry {
-    let mut registry = ProjectionRegistry::default();
-    registry.register::<Accounts>().unwrap();
-    registry.register::<AccountTotals>().unwrap();
-    registry
-}
 
 fn fill(world: &mut World, from: usize, to: usize) {
     for n in from..to {
@@ -66,7 +57,7 @@ async fn page(views: &Views, at: usize, fresh: &Freshness) -> Result<Page, ViewE
 
 /// Each query's result once caught up. Earlier results must be correct or report their lag.
 async fn answers(world: &World, what: &str, truth: Option<&[Vec<Value>]>) -> Vec<Vec<Value>> {
-    let projections = world.start_as(&registry(), "1").await;
+    let projections = world.start_as(&accounts_and_totals(), "1").await;
     let views = projections.views();
     if let Some(truth) = truth {
         for (at, truth) in truth.iter().enumerate() {
@@ -194,7 +185,7 @@ async fn damage_that_is_met_while_it_runs_is_mended_without_a_restart() {
     let mut world = World::new();
     fill(&mut world, 0, 30);
     let truth = answers(&world, "nothing", None).await;
-    let projections = world.start(&registry()).await;
+    let projections = world.start(&accounts_and_totals()).await;
     let views = projections.views();
     views.set_paused("account_totals", true).await.unwrap();
     let balance = |rows: &[Value]| {
@@ -255,7 +246,7 @@ async fn watchful(world: &World) -> Projections {
         check_interval: std::time::Duration::from_millis(20),
         ..world.options()
     };
-    let registry = registry();
+    let registry = accounts_and_totals();
     let projections = Projections::start(&registry, options, world.deps());
     let projections = projections.await.unwrap();
     super::kit::writes(&projections).await;
@@ -369,7 +360,7 @@ async fn it_is_put_off_while_it_holds_up_the_log_and_takes_place_afterwards() {
     for n in 0..20 {
         world.open(&format!("a-{n}"), "ada", "EUR");
     }
-    let projections = world.start(&registry()).await;
+    let projections = world.start(&accounts_and_totals()).await;
     for view in ["accounts", "account_totals"] {
         projections
             .views()
@@ -419,7 +410,7 @@ async fn it_is_put_off_while_it_holds_up_the_log_and_takes_place_afterwards() {
 async fn while_a_file_is_checked_no_rows_are_shown_and_changes_are_told() {
     let mut world = World::new();
     fill(&mut world, 0, 1);
-    let projections = world.start_as(&registry(), "1").await;
+    let projections = world.start_as(&accounts_and_totals(), "1").await;
     let views = projections.views();
     until("the row is shown", async || {
         ask(views, 0, &world.now()).await.is_ok()
@@ -450,7 +441,7 @@ async fn while_a_file_is_checked_no_rows_are_shown_and_changes_are_told() {
 async fn a_file_that_is_removed_while_it_is_used_is_built_again_without_a_restart() {
     let mut world = World::new();
     fill(&mut world, 0, 30);
-    let projections = world.start(&registry()).await;
+    let projections = world.start(&accounts_and_totals()).await;
     let views = projections.views();
     let truth = ask(views, 0, &world.now()).await.unwrap();
     let path = world.options().path;
@@ -550,7 +541,7 @@ async fn a_new_file_waits_until_nobody_has_the_damaged_one_open() {
     use sqlx::{ConnectOptions as _, Connection as _};
 
     let world = World::new();
-    let projections = world.start(&registry()).await;
+    let projections = world.start(&accounts_and_totals()).await;
     projections.stop().await;
     let path = world.options().path;
     let options = crate::store::sqlite::file::connect_options(&path);

@@ -1,12 +1,12 @@
 //! Extreme values are stored and read like others, and block nothing.
 
 use phalanx_actors::views::ProjectionRegistry;
-use phalanx_domain::views::{AccountTotals, MaintenanceJobs};
+use phalanx_domain::views::MaintenanceJobs;
 use phalanx_domain::{WorkshopDay, WorkshopDayEvent};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::kit::{Accounts, World, all, on_both_stores, rows};
+use super::kit::{World, accounts_and_totals, all, on_both_stores, rows};
 
 on_both_stores!(
     a_long_text_keeps_nothing_from_its_view,
@@ -21,15 +21,8 @@ fn long(seed: u64, bytes: usize) -> String {
         .collect()
 }
 
-fn registry() -> ProjectionRegistry {
-    let mut registry = ProjectionRegistry::default();
-    registry.register::<Accounts>().unwrap();
-    registry.register::<AccountTotals>().unwrap();
-    registry
-}
-
 async fn a_long_text_keeps_nothing_from_its_view(mut world: World) {
-    let projections = world.start(&registry()).await;
+    let projections = world.start(&accounts_and_totals()).await;
     let views = projections.views();
     let mut owners: Vec<String> = [2_500, 2_700, 6_000, 9_000, 100_000]
         .into_iter()

@@ -15,6 +15,7 @@ use phalanx_actors::projection::{
 };
 use phalanx_actors::replay::ports::{BoxFuture, Streams, SystemClock};
 use phalanx_actors::views::ProjectionRegistry;
+use phalanx_domain::views::AccountTotals;
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{
     Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, MemoryDisk,
@@ -345,6 +346,19 @@ fn fold_account(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>)
     }
     let sequence = i64::try_from(meta.sequence_number).unwrap();
     rows.put("accounts", row.with("sequence_number", sequence))
+}
+
+/// A registry with one view.
+pub(crate) fn registry<P: Projection>() -> ProjectionRegistry {
+    let mut registry = ProjectionRegistry::default();
+    registry.register::<P>().unwrap();
+    registry
+}
+
+pub(crate) fn accounts_and_totals() -> ProjectionRegistry {
+    let mut registry = registry::<Accounts>();
+    registry.register::<AccountTotals>().unwrap();
+    registry
 }
 
 /// A query that does not wait.

@@ -13,11 +13,10 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{Projection, Row, Rows, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
-use phalanx_actors::views::ProjectionRegistry;
 use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
-use super::kit::{SHARDS, World, all, at_once, on_both_stores, rows, until};
+use super::kit::{SHARDS, World, all, at_once, on_both_stores, registry, rows, until};
 use crate::pipeline::supervisor::SupervisorMessage;
 use crate::pipeline::work::Control;
 
@@ -60,12 +59,6 @@ impl<const VERSION: u32> Projection for Counts<VERSION> {
     fn subscriptions() -> Subscriptions {
         Subscriptions::default().on::<Account>(Self::count)
     }
-}
-
-fn registry<P: Projection>() -> ProjectionRegistry {
-    let mut registry = ProjectionRegistry::default();
-    registry.register::<P>().unwrap();
-    registry
 }
 
 async fn a_rebuild_beside_a_busy_view_fails_no_query_and_gives_the_same_rows(mut world: World) {

@@ -5,20 +5,13 @@ use std::time::Instant;
 
 use harness::postgres::Postgres;
 use phalanx_actors::views::ProjectionRegistry;
-use phalanx_domain::views::{AccountTotals, MaintenanceJobs};
+use phalanx_domain::views::MaintenanceJobs;
 use phalanx_domain::{Account, AccountEvent, WorkshopDay, WorkshopDayEvent};
 use serde_json::Value as Json;
 
 use super::super::*;
-use super::kit::{Accounts, World, all, at_once, until, writes};
+use super::kit::{Accounts, World, accounts_and_totals, all, at_once, until, writes};
 use super::rebuilds::Counts;
-
-fn registry() -> ProjectionRegistry {
-    let mut registry = ProjectionRegistry::default();
-    registry.register::<Accounts>().unwrap();
-    registry.register::<AccountTotals>().unwrap();
-    registry
-}
 
 fn part(projections: &Projections) -> StoreRole {
     projections.views().standing().state
@@ -45,8 +38,8 @@ async fn of_two_nodes_one_writes_both_answer_and_each_may_be_told_what_to_do() {
     for n in 0..20 {
         world.open(&format!("a-{n:02}"), "ada", "EUR");
     }
-    let one = world.start(&registry()).await;
-    let other = world.start_as(&registry(), "2").await;
+    let one = world.start(&accounts_and_totals()).await;
+    let other = world.start_as(&accounts_and_totals(), "2").await;
     let rows = all(one.views(), "accounts", &world).await;
     until("the other one reads", async || {
         part(&other) == StoreRole::Following
@@ -108,7 +101,7 @@ async fn of_two_nodes_one_writes_both_answer_and_each_may_be_told_what_to_do() {
         &BTreeMap::from([("EUR", (20, 51))]),
     );
     // The node that receives a dead-letter retry takes over the writer lock.
-    let third = world.start_as(&registry(), "3").await;
+    let third = world.start_as(&accounts_and_totals(), "3").await;
     until("the third one reads", async || {
         part(&third) == StoreRole::Following
     })
@@ -129,9 +122,9 @@ async fn sessions_that_are_cut_off_over_and_over_leave_rows_and_totals_exact() {
         return;
     };
     let nodes = [
-        world.start_as(&registry(), "1").await,
-        world.start_as(&registry(), "2").await,
-        world.start_as(&registry(), "3").await,
+        world.start_as(&accounts_and_totals(), "1").await,
+        world.start_as(&accounts_and_totals(), "2").await,
+        world.start_as(&accounts_and_totals(), "3").await,
     ];
     let mut expected: BTreeMap<&str, (i64, i64)> = BTreeMap::new();
     let currencies = ["EUR", "CHF"];
@@ -173,7 +166,7 @@ async fn sessions_that_are_cut_off_over_and_over_leave_rows_and_totals_exact() {
         node.stop().await;
     }
     // The rows are the same after a full restart.
-    let node = world.start(&registry()).await;
+    let node = world.start(&accounts_and_totals()).await;
     check_totals(
         &all(node.views(), "account_totals", &world).await,
         &expected,
@@ -192,7 +185,7 @@ async fn a_server_that_is_away_is_waited_for_and_queries_say_so_at_once() {
     let mut world = World::new();
     world.postgres = Some((server, database));
     world.open("a-1", "ada", "EUR");
-    let node = world.start_as(&registry(), "1").await;
+    let node = world.start_as(&accounts_and_totals(), "1").await;
     for round in 0..3 {
         until("it notices", async || part(&node) == StoreRole::Away).await;
         let began = Instant::now();
@@ -226,7 +219,7 @@ async fn a_database_that_takes_no_writes_still_answers_and_goes_on_later() {
         return;
     };
     world.open("a-1", "ada", "EUR");
-    let node = world.start(&registry()).await;
+    let node = world.start(&accounts_and_totals()).await;
     all(node.views(), "accounts", &world).await;
     let (_, database) = world.postgres.clone().unwrap();
     world.sql(&format!(
@@ -272,7 +265,7 @@ async fn read_models_of_another_cluster_or_history_are_refused_and_left_alone() 
         return;
     };
     world.open("a-1", "ada", "EUR");
-    let node = world.start(&registry()).await;
+    let node = world.start(&accounts_and_totals()).await;
     let rows = all(node.views(), "accounts", &world).await;
     node.stop().await;
 
@@ -280,7 +273,7 @@ async fn read_models_of_another_cluster_or_history_are_refused_and_left_alone() 
         cluster: "another".to_owned(),
         ..world.options()
     };
-    let node = Projections::start(&registry(), options, world.deps())
+    let node = Projections::start(&accounts_and_totals(), options, world.deps())
         .await
         .unwrap();
     refuses(&node, "another").await;
@@ -294,11 +287,11 @@ async fn read_models_of_another_cluster_or_history_are_refused_and_left_alone() 
             anew.deposit(id, 1);
         }
     }
-    let node = anew.start_as(&registry(), "1").await;
+    let node = anew.start_as(&accounts_and_totals(), "1").await;
     refuses(&node, "a different history").await;
     node.stop().await;
 
-    let node = world.start(&registry()).await;
+    let node = world.start(&accounts_and_totals()).await;
     assert_eq!(all(node.views(), "accounts", &world).await, rows);
     // Whatever is removed by hand is built again.
     world.sql("DROP SCHEMA phalanx CASCADE");
@@ -352,7 +345,7 @@ async fn whoever_reads_with_sql_for_hours_holds_up_no_rebuild_and_no_start() {
         return;
     };
     world.open("a-1", "ada", "EUR");
-    let node = world.start(&registry()).await;
+    let node = world.start(&accounts_and_totals()).await;
     all(node.views(), "accounts", &world).await;
     let reader = reader_of(&world, "accounts").await;
     let old = rebuild_accounts(&node).await;
@@ -366,7 +359,7 @@ async fn whoever_reads_with_sql_for_hours_holds_up_no_rebuild_and_no_start() {
     })
     .await;
     node.stop().await;
-    let node = world.start(&registry()).await;
+    let node = world.start(&accounts_and_totals()).await;
     world.deposit("a-1", 1);
     let rows = all(node.views(), "accounts", &world).await;
     assert_eq!(rows[0]["balance_cents"], 2);
@@ -389,7 +382,7 @@ async fn views_that_others_have_built_upon_ours_show_the_new_rows_after_a_rebuil
         return;
     };
     world.open("a-1", "ada", "EUR");
-    let node = world.start(&registry()).await;
+    let node = world.start(&accounts_and_totals()).await;
     all(node.views(), "accounts", &world).await;
     world.sql("CREATE VIEW mine AS SELECT id, balance_cents FROM phalanx.accounts");
     let old = rebuild_accounts(&node).await;
@@ -452,7 +445,7 @@ async fn connections_that_have_died_without_a_word_are_replaced_within_seconds()
         return;
     };
     world.open("a-1", "ada", "EUR");
-    let node = world.start(&registry()).await;
+    let node = world.start(&accounts_and_totals()).await;
     all(node.views(), "accounts", &world).await;
     let list = || Box::pin(async { node.views().list("accounts", &[], &at_once()).await.is_ok() });
     let all_connections = async || {
@@ -498,7 +491,7 @@ async fn what_postgres_cannot_keep_holds_nothing_up() {
         description: String::new(),
     };
     world.commit::<WorkshopDay>("d-1", &[planned("-009999-01-02T02:00:00Z")]);
-    let mut registry = registry();
+    let mut registry = accounts_and_totals();
     registry.register::<MaintenanceJobs>().unwrap();
     let node = world.start(&registry).await;
     let rows = all(node.views(), "accounts", &world).await;
@@ -581,7 +574,7 @@ async fn connections_are_encrypted_and_servers_verified_as_the_address_says() {
             address: StoreAddress::parse(&text).unwrap(),
             ..world.options()
         };
-        let node = Projections::start(&registry(), options, world.deps())
+        let node = Projections::start(&accounts_and_totals(), options, world.deps())
             .await
             .unwrap();
         let mut stand = node.views().standing();

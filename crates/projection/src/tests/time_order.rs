@@ -13,13 +13,12 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::testkit::{Projecting, projecting};
-use phalanx_actors::views::ProjectionRegistry;
 use phalanx_base::timeline::{ClusterRole, Mode, STANDBY_GAP, Timeline, gap_records};
 use phalanx_domain::{Account, AccountEvent, Customer, CustomerEvent, Order, OrderEvent};
 use phalanx_journal::Journal;
 
 use super::super::*;
-use super::kit::{SHARDS, World, all, on_both_stores, until, writes};
+use super::kit::{SHARDS, World, all, on_both_stores, registry, until, writes};
 
 on_both_stores!(
     no_name_is_lost_in_a_first_build_live_in_a_rebuild_or_after_a_downtime,
@@ -89,12 +88,6 @@ impl Projection for Inherited {
 
 fn row(id: &str, name: &str) -> Row {
     Row::default().with("id", id).with("name", name)
-}
-
-fn registry<P: Projection>() -> ProjectionRegistry {
-    let mut registry = ProjectionRegistry::default();
-    registry.register::<P>().unwrap();
-    registry
 }
 
 fn registered(name: &str) -> CustomerEvent {

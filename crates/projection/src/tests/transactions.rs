@@ -16,7 +16,7 @@ use phalanx_journal::Journal;
 use tokio::sync::watch;
 
 use super::super::*;
-use super::kit::{Accounts, SHARDS, World, on_both_stores, rows, until, writes};
+use super::kit::{Accounts, SHARDS, World, on_both_stores, registry, rows, until, writes};
 
 on_both_stores!(
     a_projector_commits_no_part_of_a_transaction,
@@ -43,12 +43,6 @@ impl Projection for InTimeOrder {
     fn subscriptions() -> Subscriptions {
         Accounts::subscriptions().in_time_order()
     }
-}
-
-fn registry<P: Projection>() -> ProjectionRegistry {
-    let mut registry = ProjectionRegistry::default();
-    registry.register::<P>().unwrap();
-    registry
 }
 
 /// A feed whose records come from another node, one a page.

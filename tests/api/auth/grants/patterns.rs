@@ -8,7 +8,7 @@ use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::super::providers::signer::Signer;
-use super::super::{SOON, bearing, block, token};
+use super::super::{SOON, block, token};
 use super::{start, start_with, with_root};
 use crate::cases::assert_problem;
 
@@ -47,7 +47,7 @@ fn a_claim_of_a_jwt_is_text_and_allows_only_its_own_ids() {
         claims["roles"] = json!(["tenant", "nested"]);
         signer.sign(&claims)
     };
-    let get = |jwt: &str, target: &str| secured.node.send(&bearing(jwt, Request::get(target)));
+    let get = |jwt: &str, target: &str| secured.node.send(&Request::get(target).bearer(jwt));
     let history = |jwt: &str, id: &str| get(jwt, &format!("/v1/aggregates/account/{id}/events"));
     let table: [(Value, &[&str]); 13] = [
         (json!({"tenant": "acme"}), &["acme:1", "acme:eu:1"]),

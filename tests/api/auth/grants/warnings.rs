@@ -6,7 +6,7 @@ use harness::http::Request;
 use harness::{temp_dir, wait};
 
 use super::super::cli::{outcome, phalanx};
-use super::super::{SOON, bearing, block, sha256};
+use super::super::{SOON, block, sha256};
 use super::{example, start};
 use crate::cases::assert_problem;
 
@@ -39,7 +39,7 @@ fn the_token_of_the_former_example_admits_nobody_and_guessable_ones_are_warned_o
         format!("[[tokens]]\nname = \"{name}\"\nsha256 = \"{hash}\"\nroles = [\"admin\"]\n")
     });
     let secured = start(&tokens.concat());
-    let whoami = |token| bearing(token, Request::get("/v1/whoami"));
+    let whoami = |token| Request::get("/v1/whoami").bearer(token);
     assert_problem(&secured.node.send(&whoami("test")), 401, "unauthenticated");
     assert_eq!(secured.node.send(&whoami("ops")).status, 200);
     let (code, said) = check(&fs::read_to_string(&secured.policy).unwrap());

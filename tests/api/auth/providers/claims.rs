@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::signer::Signer;
-use super::{Secured, ada, assert_refused, bearing, caller, issuer, trusting};
+use super::{Secured, ada, assert_refused, caller, issuer, trusting};
 use crate::cases::assert_problem;
 
 /// A node whose issuers share a key file, so that it fetches nothing.
@@ -73,7 +73,7 @@ fn an_issuer_gives_only_the_roles_that_it_may() {
         assert_eq!(caller[1], expected, "{url}: {claimed}");
     }
     let partner = node.token("partner", &json!({"roles": ["admin"]}));
-    let audit = bearing(&partner, Request::get("/v1/audit"));
+    let audit = Request::get("/v1/audit").bearer(&partner);
     assert_problem(&node.secured.node.send(&audit), 403, "forbidden");
 }
 
@@ -137,9 +137,7 @@ fn a_missing_permission_has_its_challenge() {
     let secured = &node.secured;
     let audit = |changes: Value| {
         let token = node.token("plain", &changes);
-        secured
-            .node
-            .send(&bearing(&token, Request::get("/v1/audit")))
+        secured.node.send(&Request::get("/v1/audit").bearer(&token))
     };
     let (without, with) = (audit(json!({})), audit(json!({"groups": ["teller"]})));
     assert!(without.text().contains("lacks the claim `groups`"));

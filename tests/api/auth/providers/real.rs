@@ -6,7 +6,7 @@ use harness::http::{Client, Request};
 use harness::{ports, temp_dir, tools};
 use serde_json::json;
 
-use super::{Server, bearing, caller, issuer, trusting};
+use super::{Server, caller, issuer, trusting};
 use crate::cases::assert_problem;
 
 #[test]
@@ -34,7 +34,7 @@ fn oidc_provider_issues_a_token_that_works() {
     assert_eq!(caller(&secured, jwt), json!(["till-7", ["teller"]]));
 
     secured.open("a", "ada");
-    let send = |request: Request| secured.node.send(&bearing(jwt, request));
+    let send = |request: Request| secured.node.send(&request.bearer(jwt));
     let deposit = Request::command("account", "a", "Deposit", r#"{"amount_cents":5}"#);
     let deposited = send(deposit.key("first"));
     assert!(

@@ -18,7 +18,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use crate::auth::providers::signer::Signer;
-use crate::auth::{SOON, bearing, block, by};
+use crate::auth::{SOON, block, by};
 
 const ISSUER: &str = "urn:example:issuer";
 
@@ -97,7 +97,7 @@ impl Tenant {
     }
 
     pub(super) fn send(&self, request: Request) -> Response {
-        self.send_without_token(&bearing(&self.token, request))
+        self.send_without_token(&request.bearer(&self.token))
     }
 
     pub(super) fn send_without_token(&self, request: &Request) -> Response {

@@ -9,7 +9,6 @@ use harness::{measured, number_from_env, temp_dir};
 use serde_json::{Value, json};
 
 use super::cluster::Auth;
-use crate::auth::bearing;
 use crate::auth::cli::{outcome, phalanx};
 use crate::cases::assert_problem;
 
@@ -39,7 +38,7 @@ fn measure_the_cost_of_a_tenants_jwt() {
     // The condition is in force.
     let foreign = json!({"amount_cents": 1, "reference": "globex:invoice"}).to_string();
     let foreign = Request::command("account", "acme:1", "Deposit", foreign);
-    assert_problem(&secured.send(&bearing(&token, foreign)), 403, "forbidden");
+    assert_problem(&secured.send(&foreign.bearer(&token)), 403, "forbidden");
 
     let duration = format!("{}s", number_from_env("PHALANX_SECONDS", 3));
     let rate = |node: &Node, token: &str| {

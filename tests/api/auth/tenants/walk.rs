@@ -13,7 +13,7 @@ use harness::{client, wait};
 use serde_json::Value;
 
 use super::cluster::{Tenant, TenantCluster};
-use crate::auth::{SOON, bearing};
+use crate::auth::SOON;
 
 /// JSON fields that vary between responses, or describe the cluster.
 const VOLATILE_MEMBERS: [&str; 4] = ["trace_id", "instance", "lag", "served_by"];
@@ -199,7 +199,7 @@ impl<'a, 't> Walk<'a, 't> {
                 continue;
             }
             let own = own.filled(&reader.own, &stranger.known);
-            let request = bearing(&reader.token, own.request());
+            let request = own.request().bearer(&reader.token);
             let stream = Stream::try_send(reader.address, &request).unwrap();
             // A single aggregate's stream never shows `LAST`.
             let end = match own.target.contains(&reader.own.id) {
@@ -323,7 +323,7 @@ fn exchange(operation: &Operation<'_>, sender: &Tenant, probe: &Probe) -> Vec<Re
         let mut probe = probe.clone();
         method.clone_into(&mut probe.method);
         if !probe.target.contains(TICKET) {
-            return bearing(&sender.token, probe.request());
+            return probe.request().bearer(&sender.token);
         }
         let ticket = sender.send(Request::new("POST", "/v1/stream-tickets"));
         let ticket = ticket.json();

@@ -41,9 +41,7 @@ fn only_the_payroll_and_its_owner_see_a_salary() {
     let file = directory.path().join("policy.toml");
     std::fs::write(&file, policy).unwrap();
     let site = Fixture::with(|setup| setup.set("AUTH__POLICY_FILE", file.display()));
-    let send = |name: &str, request: Request| {
-        (site.node).send(&request.header("Authorization", &format!("Bearer {name}")))
-    };
+    let send = |name: &str, request: Request| (site.node).send(&request.bearer(name));
     let deployment = Request::new("PUT", "/v1/modules/staff")
         .header("Content-Type", "text/javascript")
         .body(module);

@@ -154,8 +154,7 @@ impl Bus {
         self.server.kill();
         let [from, to] = [from, to].map(|it| self.server.directory.path().join(it));
         drop(fs::remove_dir_all(&to));
-        let copied = Command::new("cp").arg("-a").args([from, to]).status();
-        assert!(copied.unwrap().success());
+        harness::tools::copy_directory(&from, &to);
         self.server.start();
     }
 }

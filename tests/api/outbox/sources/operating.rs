@@ -119,8 +119,7 @@ fn the_routes_need_operate_and_commands_run_as_the_inbox() {
             .with_config(&section)
             .set("AUTH__POLICY_FILE", file.display())
     });
-    let by =
-        |name: &str, request: Request| request.header("Authorization", &format!("Bearer {name}"));
+    let by = |name: &str, request: Request| request.bearer(name);
 
     client::expect_success(&mut site.node.client(), &by("root", client::open("a")));
     bus.send([structured("a", 1)]);

@@ -50,7 +50,7 @@ fn secured(directory: &Path, tokens: &[(&str, &str)]) -> NodeSetup {
 
 #[track_caller]
 fn send_as(node: &Node, name: &str, request: Request) -> Value {
-    let response = node.send(&request.header("Authorization", &format!("Bearer {name}")));
+    let response = node.send(&request.bearer(name));
     assert!(response.status < 300, "{name}: {}", response.text());
     response.json()
 }

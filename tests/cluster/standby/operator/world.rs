@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use harness::backup::{Ran, point, restore};
@@ -288,7 +287,7 @@ impl World {
         self.source.kill();
         self.with_still_store(|_| {
             for path in disk {
-                tools::run(Command::new("cp").arg("-a").arg(path).arg(snapshot(path)));
+                tools::copy_directory(path, &snapshot(path));
             }
         });
         self.source.restart();
@@ -306,7 +305,7 @@ impl World {
         let data = self.data_dir();
         let older = data.with_extension("older");
         self.source.kill();
-        tools::run(Command::new("cp").arg("-a").arg(&data).arg(&older));
+        tools::copy_directory(&data, &older);
         self.source.restart();
         self.write();
         self.back_up();
