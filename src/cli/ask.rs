@@ -20,7 +20,8 @@ pub(crate) use self::refusal::{Problem, Topic};
 use super::client::{self, Page, RequestError};
 use super::output;
 
-/// Longer than a node's own request timeout, so that the command receives the node's response to a timeout.
+/// More than twice a node's default request timeout, so that the command receives the node's response to a timeout
+/// even if the node handles the request in two steps.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Percent-encodes a path segment or a query value.
@@ -221,6 +222,22 @@ impl Failure {
             Self::Request(error) => Problem::of(error),
             Self::Malformed { .. } | Self::Incomplete { .. } => None,
         }
+    }
+
+    /// The HTTP status of an error response, which may come from a proxy.
+    pub(crate) fn status(&self) -> Option<u16> {
+        let Self::Request(RequestError::Status { status, .. }) = self else {
+            return None;
+        };
+        status.split(' ').nth(1)?.parse().ok()
+    }
+
+    /// Whether the request may have reached the node, although no response arrived.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        matches!(
+            self,
+            Self::Request(RequestError::Io { .. } | RequestError::NoHttp { .. })
+        )
     }
 
     /// Whether the node refused the request with this problem code.

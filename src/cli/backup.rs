@@ -13,13 +13,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use phalanx_backup::{State, Status};
+use phalanx_answers::backup::{NewPoint, State, Status};
+use phalanx_backup::Point;
 use serde_json::json;
 
+use super::ask::{Answer, Connection, Failure, Node, Report};
 use super::progress::{ProgressLine, WithoutTerminal};
-use super::refusal::{self, Subject};
 use super::{output, table};
-use crate::cli::client::{self, NodeUrl, RequestError};
+use crate::cli::client::NodeUrl;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between attempts to create a restore point while the backup lags.
@@ -39,97 +40,76 @@ pub(crate) struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Show the backup's state and lag in a running cluster
-    Status(Node),
+    Status(Connection),
     /// Create a named restore point, and wait until it is backed up
     Point {
         /// Name for `phalanx restore --point`: letters, digits and . _ : -
         name: String,
         #[command(flatten)]
-        node: Node,
+        connection: Connection,
     },
     /// Begin a new backup in place of one that is lost for good; its points do not come back
-    Begin(Node),
+    Begin(Connection),
     /// Check a whole backup, and list its timelines and points; needs no node
     Verify(verify::Arguments),
-}
-
-#[derive(Debug, Args)]
-struct Node {
-    #[arg(from_global)]
-    url: String,
-    /// Print the node's response as JSON
-    #[arg(long)]
-    json: bool,
 }
 
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
         match self.command {
-            Command::Status(node) => node.show_status(),
-            Command::Point { name, node } => node.make_point(name.trim()),
-            Command::Begin(node) => node.begin(),
+            Command::Status(connection) => ask(&connection, show_status),
+            Command::Point { name, connection } => ask(&connection, |node| {
+                let name = name.trim();
+                let point = create_point(node, name)?;
+                Ok(point.report(format!("restore point {name} is in the store\n")))
+            }),
+            Command::Begin(connection) => ask(&connection, begin),
             Command::Verify(arguments) => arguments.run(),
         }
     }
 }
 
-impl Node {
-    fn show_status(&self) -> ExitCode {
-        let answer = match client::get(&self.url, "/v1/backup", REQUEST_TIMEOUT) {
-            Ok(answer) => answer,
-            Err(error) => return self.refused(&error),
-        };
-        let status: Status = match serde_json::from_slice(&answer) {
-            Ok(status) => status,
-            Err(error) => {
-                return output::failed(&format_args!("failed to parse the response: {error}"));
-            }
-        };
-        let written = self.print(answer, &describe(&status));
-        if status.state == State::Running {
-            written
-        } else {
-            ExitCode::FAILURE
-        }
-    }
+fn ask(
+    connection: &Connection,
+    command: impl FnOnce(Node<'_>) -> Result<Report, Failure>,
+) -> ExitCode {
+    let node = Node {
+        timeout: REQUEST_TIMEOUT,
+        ..connection.node()
+    };
+    node.finish(command(node))
+}
 
-    fn make_point(&self, name: &str) -> ExitCode {
-        match create_point(&self.url, name) {
-            Ok(answer) => self.print(answer, &format!("restore point {name} is in the store\n")),
-            Err(error) => self.refused(&error),
-        }
-    }
+fn show_status(node: Node<'_>) -> Result<Report, Failure> {
+    let status = node.get::<Status>("/v1/backup")?;
+    let report = status.report(describe(&status));
+    Ok(report.exit_if(status.state != State::Running, 1))
+}
 
-    fn begin(&self) -> ExitCode {
-        let words =
-            "the leaders copy what the store lacks; `phalanx backup point NAME` waits for that\n";
-        match client::post(&self.url, "/v1/backup/begin", "{}", REQUEST_TIMEOUT) {
-            Ok(answer) => self.print(answer, words),
-            Err(error) => self.refused(&error),
-        }
-    }
-
-    fn print(&self, mut answer: Vec<u8>, words: &str) -> ExitCode {
-        answer.push(b'\n');
-        output::result(if self.json { &answer } else { words.as_bytes() })
-    }
-
-    fn refused(&self, error: &RequestError) -> ExitCode {
-        refusal::show(error, Subject::Node(&self.url), self.json)
-    }
+fn begin(node: Node<'_>) -> Result<Report, Failure> {
+    let status = node.post::<Status>("/v1/backup/begin", "{}")?;
+    Ok(status.report(
+        "the leaders copy what the store lacks; `phalanx backup point NAME` waits for that\n",
+    ))
 }
 
 /// Creates a restore point. The node stops waiting for the backup after a few seconds, so the
 /// request is retried for as long as the backup makes progress.
-pub(super) fn create_point(url: &str, name: &str) -> Result<Vec<u8>, RequestError> {
-    let body = json!({"name": name}).to_string();
+pub(super) fn create_point(node: Node<'_>, name: &str) -> Result<Answer<Point>, Failure> {
+    let node = Node {
+        timeout: REQUEST_TIMEOUT,
+        ..node
+    };
+    let body = json!(NewPoint {
+        name: name.to_owned()
+    });
     let mut line = ProgressLine::new(WithoutTerminal::EachChange);
     let mut stored = None;
     let made = loop {
-        let made = client::post(url, "/v1/backup/points", &body, REQUEST_TIMEOUT);
-        let problem = made.as_ref().err().and_then(refusal::problem);
-        let is_behind = problem.is_some_and(|problem| problem["code"] == "not-ready");
-        let Some(status) = is_behind.then(|| running_status(url)).flatten() else {
+        let made = node.post("/v1/backup/points", &body);
+        let is_behind = made.as_ref().is_err_and(|it| it.has_code("not-ready"));
+        let status = is_behind.then(|| node.get::<Status>("/v1/backup").ok());
+        let Some(status) = status.flatten().filter(|it| it.state == State::Running) else {
             break made;
         };
         let now: u64 = status.shards.iter().filter_map(|shard| shard.stored).sum();
@@ -142,12 +122,6 @@ pub(super) fn create_point(url: &str, name: &str) -> Result<Vec<u8>, RequestErro
     };
     line.erase();
     made
-}
-
-fn running_status(url: &str) -> Option<Status> {
-    let answer = client::get(url, "/v1/backup", REQUEST_TIMEOUT).ok()?;
-    let status: Status = serde_json::from_slice(&answer).ok()?;
-    (status.state == State::Running).then_some(status)
 }
 
 fn describe(status: &Status) -> String {

@@ -41,7 +41,8 @@ use self::args::Args;
 use self::choice::Pairs;
 use self::plan::Plan;
 use self::run::BenchError;
-use super::client::{NodeUrl, get};
+use super::ask::Node;
+use super::client::NodeUrl;
 use super::{build_info, settings};
 
 const BUILD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -112,8 +113,12 @@ fn warn_of_unoptimised_builds(urls: &[String]) {
         settings::warn(&slowness);
     }
     let is_unoptimised = |url: &&String| {
-        let body = get(url, "/v1/cluster", BUILD_LOOKUP_TIMEOUT).unwrap_or_default();
-        serde_json::from_slice::<ClusterStatus>(&body).is_ok_and(|status| status.unoptimised)
+        let node = Node {
+            timeout: BUILD_LOOKUP_TIMEOUT,
+            ..Node::new(url, false)
+        };
+        node.get::<ClusterStatus>("/v1/cluster")
+            .is_ok_and(|status| status.unoptimised)
     };
     if let Some(url) = urls.iter().find(is_unoptimised) {
         settings::warn(&build_info::slowness_of(&format!("the node at {url}")));

@@ -20,13 +20,13 @@ use phalanx_base::settings::NodeSettings;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_cluster::membership::advice::ClusterStatus;
 use phalanx_net::NodeId;
-use phalanx_net::status::{ClusterView, MemberRole, MemberState, MemberView, ShardView};
-use serde::Deserialize;
+use phalanx_net::status::{ClusterView, MemberView, ShardList, ShardView};
 use serde_json::{Value, json};
 
-use super::table::table;
-use super::{output, refusal, standby};
-use crate::cli::client::{NodeUrl, get};
+use super::ask::{Answer, Failure, Node, Report};
+use super::table::{table, variant_name};
+use super::{output, standby};
+use crate::cli::client::NodeUrl;
 
 /// How long a node may take to answer. This includes the time that it needs to query its peers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,11 +73,6 @@ struct StatusArguments {
     json: bool,
 }
 
-#[derive(Debug, Deserialize)]
-struct Shards {
-    shards: Vec<ShardView>,
-}
-
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
         match self.command {
@@ -95,45 +90,38 @@ impl Arguments {
 
 impl StatusArguments {
     fn run(self) -> ExitCode {
-        let asked = get(&self.url, "/v1/cluster", REQUEST_TIMEOUT)
-            .and_then(|cluster| Ok((cluster, get(&self.url, "/v1/shards", REQUEST_TIMEOUT)?)));
-        let (cluster, shards) = match asked {
-            Ok(answers) => answers,
-            Err(error) => {
-                return refusal::show(&error, refusal::Subject::Node(&self.url), self.json);
-            }
+        let node = Node {
+            timeout: REQUEST_TIMEOUT,
+            ..Node::new(&self.url, self.json)
         };
-        match show(&cluster, &shards, self.json) {
-            Ok(text) => output::result(text.as_bytes()),
-            Err(error) => {
-                let url = &self.url;
-                output::failed(&format_args!(
-                    "failed to parse the response from {url}: {error}"
-                ))
-            }
-        }
+        node.finish(status(node))
     }
 }
 
-fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_json::Error> {
-    if as_json {
-        let cluster: Value = serde_json::from_slice(cluster)?;
-        let shards: Value = serde_json::from_slice(shards)?;
-        let both = json!({ "cluster": cluster, "shards": shards.get("shards") });
-        return Ok(format!("{both:#}\n"));
-    }
+fn status(node: Node<'_>) -> Result<Report, Failure> {
+    let cluster: Answer<ClusterStatus> = node.get("/v1/cluster")?;
+    let shards: Answer<ShardList> = node.get("/v1/shards")?;
+    let text = show(cluster.value, &shards.shards);
+    let (cluster, shards) = (
+        node.parse::<Value>(cluster.body)?,
+        node.parse::<Value>(shards.body)?,
+    );
+    let both = json!({"cluster": cluster.value, "shards": shards["shards"]});
+    Ok(Report::new(text, format!("{both:#}")))
+}
+
+fn show(cluster: ClusterStatus, shards: &[ShardView]) -> String {
     let ClusterStatus {
         view,
         advice,
         boundaries,
         ..
-    } = serde_json::from_slice(cluster)?;
-    let Shards { shards } = serde_json::from_slice(shards)?;
+    } = cluster;
     let zones = zones(&view);
     let mut text = format!(
         "{}{zones}\n{}",
         members(&view),
-        shard_table(&shards, view.node)
+        shard_table(shards, view.node)
     );
     let layout = Layout::with_boundaries(view.shards, boundaries);
     for (name, types) in layout.boundaries() {
@@ -149,7 +137,7 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
     for advice in &advice {
         writeln!(text, "\nadvice: {}", output::printable(advice)).ok();
     }
-    Ok(text)
+    text
 }
 
 /// A line for each member that has set its zone.
@@ -185,8 +173,8 @@ fn members(cluster: &ClusterView) -> String {
         vec![
             member.id.to_string(),
             member.address.clone(),
-            state(member.state).to_owned(),
-            role(member.role).to_owned(),
+            variant_name(member.state),
+            variant_name(member.role),
             member.leads.to_string(),
             member.follows.to_string(),
             incarnation.to_owned(),
@@ -281,25 +269,6 @@ fn shard_table(shards: &[ShardView], node: NodeId) -> String {
     text
 }
 
-fn state(state: MemberState) -> &'static str {
-    match state {
-        MemberState::This => "this",
-        MemberState::Connected => "connected",
-        MemberState::Refused => "refused",
-        MemberState::Unreachable => "unreachable",
-    }
-}
-
-fn role(role: MemberRole) -> &'static str {
-    match role {
-        MemberRole::Serving => "serving",
-        MemberRole::Joining => "joining",
-        MemberRole::Leaving => "leaving",
-        MemberRole::Draining => "draining",
-        MemberRole::Unknown => "unknown",
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -316,7 +285,8 @@ mod tests {
 
     #[test]
     fn the_tables_line_up_and_name_what_is_wrong() {
-        let text = show(CLUSTER.as_bytes(), SHARDS.as_bytes(), false).unwrap();
+        let ShardList { shards } = serde_json::from_str(SHARDS).unwrap();
+        let text = show(serde_json::from_str(CLUSTER).unwrap(), &shards);
         assert_eq!(
             text,
             "cluster phalanx, 1 shards, as node 2 sees it\n\
@@ -334,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_node_is_said_to_serve_to_follow_to_wait_or_to_have_no_copy() {
-        let shards: Shards = serde_json::from_str(SHARDS).unwrap();
+        let shards: ShardList = serde_json::from_str(SHARDS).unwrap();
         let mut shard = shards.shards.into_iter().next().unwrap();
         assert_eq!(local_role(&shard, 2), "serves");
         shard.serving = false;
@@ -344,14 +314,5 @@ mod tests {
         assert_eq!(local_role(&shard, 3), "follows");
         shard.refusal = Some("it is damaged".to_owned());
         assert_eq!(local_role(&shard, 2), "refused");
-    }
-
-    #[test]
-    fn json_is_passed_on_whole() {
-        let text = show(CLUSTER.as_bytes(), SHARDS.as_bytes(), true).unwrap();
-        let both: Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(both["cluster"]["members"][0]["state"], "unreachable");
-        assert_eq!(both["shards"][0]["followers"][0]["lag"], 11);
-        assert!(show(b"<html>", SHARDS.as_bytes(), false).is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! Lays out text in columns.
 
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::output::printable;
 
@@ -39,6 +40,11 @@ pub(crate) fn table(text: &mut String, header: &[&str], rows: Vec<Vec<String>>) 
         text.push_str(&row(&columns, cells));
         text.push('\n');
     }
+}
+
+/// The name that an enum's variant has in JSON.
+pub(crate) fn variant_name(variant: impl Serialize) -> String {
+    cell(&json!(variant))
 }
 
 /// A JSON value as the text of a cell.

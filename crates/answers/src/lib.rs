@@ -7,3 +7,9 @@
     missing_docs,
     reason = "a doc comment here is a description in the OpenAPI document, which obvious fields do not need"
 )]
+
+pub mod access;
+pub mod backup;
+pub mod cluster;
+pub mod modules;
+pub mod standby;

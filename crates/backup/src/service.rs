@@ -25,6 +25,7 @@ use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_answers::backup::{Lag, ShardStatus, State, Status};
 use phalanx_cluster::routing::calls::{Replying, ServiceCall as _, internal};
 use phalanx_net::NodeId;
 use tokio::sync::Mutex;
@@ -45,7 +46,6 @@ use self::worker::Worker;
 use super::error::BackupError;
 use super::objects::Point;
 use super::standbys::SourceFolder;
-use super::status::{Lag, ShardStatus, State, Status};
 use super::store::Store;
 use super::store::url_mark::{FOLLOWED, USED, UrlMark};
 

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
-use schemars::JsonSchema;
+use phalanx_answers::standby::{StandbyState, SwitchFinding};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -38,38 +38,6 @@ const OWNER: &str = "owner";
 const REPORT: &str = "report";
 const FACTS: &str = "shipped/facts";
 const PULSE: &str = "shipped/pulse";
-
-/// What a standby is doing; `off` for a cluster that has never been one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-#[schemars(inline)]
-pub enum StandbyState {
-    Off,
-    Copying,
-    Following,
-    Failing,
-    Promoted,
-}
-
-/// Something that an operator should know before a standby is promoted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
-pub struct SwitchFinding {
-    pub kind: FindingKind,
-    /// A stable identifier, such as `diverged`.
-    pub code: String,
-    pub detail: String,
-}
-
-/// An `objection` means that the result of a promotion would be wrong, so it is refused. A `difference` between the two
-/// clusters may be deliberate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-#[schemars(inline)]
-pub enum FindingKind {
-    Objection,
-    Difference,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Registration {

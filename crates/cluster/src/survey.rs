@@ -20,7 +20,7 @@ use phalanx_journal::{EffectRange, Journal, peeking};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-pub use self::summary::TypeSummary;
+pub use self::summary::{SurveyPage, TypeSummary};
 use super::routing::calls::{Bincode, Reply, Replying, ServiceCall, internal};
 use super::routing::{LeaderService, Router};
 

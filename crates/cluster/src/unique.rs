@@ -20,6 +20,7 @@ use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::model::CommandModel;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::unique::{Claims, Gain, IdFilter, UniqueCode, Verdict};
+use phalanx_answers::modules::UniqueStatus;
 use phalanx_base::timeline::Timeline;
 use phalanx_journal::Journal;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ use tokio::task::JoinHandle;
 use self::claims::{Claimed, Holding};
 pub use self::progress::PassLog;
 use self::progress::{Coverage, Progress};
-pub use self::status::{Duplicate, UniqueStatus, status};
+pub use self::status::status;
 use crate::routing::calls::{Bincode, Reply, Replying, ServiceCall};
 use crate::routing::{LeaderService, Router};
 

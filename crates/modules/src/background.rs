@@ -23,12 +23,11 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Feed};
 use phalanx_actors::request::{Failure, Precondition};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_answers::modules::check::{CheckState, CheckStatus, Report};
 use phalanx_base::util::Backoff;
 use phalanx_cluster::routing::calls::{Limit, internal};
 
-pub use self::progress::CheckStatus;
 pub(super) use self::progress::Progress;
-use self::progress::{CheckState, Report};
 use super::Modules;
 use super::comparison::Comparison;
 use super::error::{LoadError, not_ready};

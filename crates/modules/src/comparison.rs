@@ -19,6 +19,7 @@ use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::unique::UniqueValue;
 use phalanx_actors::views::Preview;
+use phalanx_answers::modules::plan::StateChanges;
 use phalanx_journal::Journal;
 use serde_json::Value;
 
@@ -28,7 +29,6 @@ use super::Modules;
 use super::deadline::Deadline;
 use super::error::{LoadError, not_ready};
 use super::loader::Installed;
-use super::plan::StateChanges;
 
 /// The number of records in the first chunk of a replay. Each further chunk doubles in size, up to `MAX_CHUNK`. So
 /// if records are equally slow, the chunk that overruns the time budget at most about doubles the time spent.

@@ -4,7 +4,6 @@
 //! therefore needs to be compared only with the active one, not with all earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
@@ -12,46 +11,13 @@ use phalanx_actors::modules::contracts::Kind;
 use phalanx_actors::modules::manifest::{AggregateManifest, Source, Variant};
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_actors::views::DEFAULT_STORE;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use phalanx_answers::modules::{Reason, ReasonCode};
 
 use super::loader::Installed;
 use super::schemas::{self, fields};
 use super::search::{Query, Wanted};
 
 pub(super) const ACCEPT_LOSS: &str = "deploy with `--accept-loss` (`?accept_loss=true`)";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum ReasonCode {
-    NameTaken,
-    EventUnreadable,
-    SchemaChanged,
-    ReplayDiverged,
-    PendingCommand,
-    InUse,
-    ProtectionRemoved,
-    Superseded,
-}
-
-/// One reason why a module version cannot be deployed to the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Reason {
-    pub(super) code: ReasonCode,
-    pub(super) detail: String,
-}
-
-impl ReasonCode {
-    pub(super) fn because(self, detail: String) -> Reason {
-        Reason { code: self, detail }
-    }
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.detail)
-    }
-}
 
 /// Whether a module reverts to an earlier version.
 pub(super) fn is_rollback(active: &Installed, next: &Installed, module: &str) -> bool {

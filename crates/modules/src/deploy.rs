@@ -19,23 +19,22 @@ use futures_util::future::{join, join_all};
 use phalanx_actors::modules::contracts::PROGRAM;
 use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_answers::modules::plan::DeploymentPlan;
+use phalanx_answers::modules::{Deployed, ReasonCode};
 use phalanx_auth::Authenticator;
 use phalanx_base::claim_source::ClaimSource;
 use phalanx_base::util::blocking;
 use phalanx_cluster::routing::calls::{Limit, internal};
 use phalanx_outbox::Outbox;
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use self::checks::{MAX_LISTED, Unreadable, partition_warning, refuse, refuse_with};
 use self::review::Reviewer;
 use super::Modules;
-use super::compatibility::{self, ReasonCode};
+use super::compatibility;
 use super::error::{DeployError, LoadError};
 use super::index::{Index, Texts, Version, add_text, sha256};
 use super::loader::{Installed, NewVersion, RUNTIME_FORMAT};
 use super::log::{self, REQUEST_TIMEOUT};
-use super::plan::DeploymentPlan;
 use super::service::{Argument, INSTALL_TIMEOUT, Request};
 
 /// The maximum number of attempts per deployment. An attempt is repeated if a concurrent deployment is stored first.
@@ -89,34 +88,6 @@ struct Proposal {
     rebuilds: Vec<String>,
     warnings: Vec<String>,
     plan: Box<DeploymentPlan>,
-}
-
-/// A version that has passed its checks.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct Deployed {
-    name: String,
-    /// The module's version number. On a dry run, this is the number that would be assigned.
-    version: u64,
-    /// The source's hash.
-    sha256: String,
-    /// The CPU time to load the module, per engine.
-    load_ms: u64,
-    /// The module's memory use once loaded.
-    heap_bytes: u64,
-    /// Aggregates that the check has replayed.
-    sampled: u64,
-    /// The views that are built again. The background check may add others.
-    // Always sent, but optional in the published OpenAPI document.
-    #[schemars(skip_serializing_if = "Vec::is_empty")]
-    rebuilds: Vec<String>,
-    warnings: Vec<String>,
-    /// What the deployment changes. Absent if the version was already active. Modules that are deployed together share
-    /// one plan.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    plan: Option<Box<DeploymentPlan>>,
-    /// Whether this request stored the version.
-    #[serde(skip)]
-    pub is_new: bool,
 }
 
 impl Modules {

@@ -3,11 +3,10 @@
 use phalanx_actors::modules::{Conflict, InvalidModule};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_answers::modules::Reason;
+use phalanx_answers::modules::plan::DeploymentPlan;
 use phalanx_engine::EngineError;
 use phalanx_projection::StartError;
-
-use super::compatibility::Reason;
-use super::plan::DeploymentPlan;
 
 /// Why stored modules cannot be loaded.
 #[derive(Debug, thiserror::Error)]

@@ -13,10 +13,10 @@ use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_answers::modules::logs::{MissingModuleLog, ModuleLogEntry, ModuleLogs};
 use phalanx_cluster::routing::calls::{Bincode, Reply, Replying, ServiceCall};
 use phalanx_cluster::routing::{LeaderService, Router};
 use phalanx_net::NodeId;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::buffer::LogBuffer;
@@ -24,40 +24,6 @@ use self::buffer::Tail;
 use super::Modules;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// What a module has printed, and its failed calls.
-#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct ModuleLogs {
-    /// Oldest first, by the clocks of their nodes.
-    pub entries: Vec<ModuleLogEntry>,
-    /// Whether earlier entries are missing because of `limit`, a full buffer or a purge.
-    pub truncated: bool,
-    /// The members whose entries are missing.
-    pub missing: Vec<MissingModuleLog>,
-    /// Pass this as `after` to get only later entries.
-    pub next_after: String,
-}
-
-/// One use of `console`, or one failed call.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct ModuleLogEntry {
-    pub time: Timestamp,
-    pub node: NodeId,
-    /// The module's version.
-    pub version: u64,
-    /// `debug`, `info`, `warn` or `error` for output, and `failure` for a failed call.
-    pub level: String,
-    /// `file:line` in the source, or only the file.
-    pub location: String,
-    pub text: String,
-}
-
-/// A member that has not sent its entries.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct MissingModuleLog {
-    pub node: NodeId,
-    pub reason: String,
-}
 
 /// The time of the last entry read from each node.
 #[derive(Debug, Default)]

@@ -7,8 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use super::NodeId;
 
+/// `GET /v1/shards`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct ShardList {
+    /// Every shard of the cluster.
+    pub shards: Vec<ShardView>,
+}
+
 /// One shard as a node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct ShardView {
     /// The shard.
     pub shard: u32,
@@ -27,7 +36,7 @@ pub struct ShardView {
     pub leader: Option<NodeId>,
     /// The newest known term.
     pub term: u64,
-    /// The last local log index; `None` for an empty log or without a local replica.
+    /// The last local log index; null for an empty log or without a local replica.
     pub last_log_index: Option<u64>,
     /// The index of the last log entry that the local replica has applied.
     pub applied_index: Option<u64>,
@@ -40,7 +49,8 @@ pub struct ShardView {
 }
 
 /// A replica as the leader sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct FollowerView {
     /// The replica's node.
     pub node: NodeId,

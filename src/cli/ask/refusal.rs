@@ -5,6 +5,8 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
+use phalanx_answers::modules::Reason;
+use phalanx_answers::modules::plan::DeploymentPlan;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -37,6 +39,9 @@ pub(crate) struct Problem {
     pub(crate) rejection: String,
     /// The role that the request needs, and that no member has.
     pub(crate) role: String,
+    /// Why a deployment is refused, and what it would have changed.
+    pub(crate) reasons: Vec<Reason>,
+    pub(crate) plan: Option<DeploymentPlan>,
     outcome: String,
     pointer: String,
     justifications: Vec<Justification>,

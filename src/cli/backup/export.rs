@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use clap::Args;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use http::Method;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure;
 use phalanx_actors::replay::history::EventForm;
@@ -26,9 +26,10 @@ use phalanx_modules::offline::Stored;
 
 use super::code;
 use super::offline::{self, Stopped, TargetArguments};
-use crate::cli::client::{self, NodeUrl, Page, RequestError};
+use crate::cli::ask::{Failure, Node, encoded};
+use crate::cli::client::{NodeUrl, Page};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
-use crate::cli::{output, refusal, settings};
+use crate::cli::{output, settings};
 use crate::node::NodeBuilder;
 use crate::node::shapes::{self, ShapeFailure};
 
@@ -72,7 +73,7 @@ pub(crate) struct Arguments {
 #[derive(Debug, thiserror::Error)]
 enum Failed {
     #[error(transparent)]
-    Request(#[from] RequestError),
+    Request(#[from] Failure),
     #[error(transparent)]
     Backup(#[from] BackupError),
     #[error(transparent)]
@@ -184,7 +185,7 @@ impl Arguments {
                 ExitCode::SUCCESS
             }
             Err(Stopped::Failed(Failed::Request(error))) => {
-                refusal::show(&error, refusal::Subject::Node(&self.node.url), false)
+                Node::new(&self.node.url, false).fail(&error)
             }
             Err(Stopped::Failed(error)) if error.is_damage() && !self.allow_loss => output::failed(
                 &format_args!("{error}\n--allow-loss exports what can still be read"),
@@ -255,7 +256,7 @@ fn from_node(
     out: &mut Output,
 ) -> Result<Missing, Failed> {
     let mut omitted = Some(Omitted::default());
-    let wanted = utf8_percent_encode(wanted, NON_ALPHANUMERIC);
+    let wanted = encoded(wanted);
     let stored = if is_stored { "&stored=true" } else { "" };
     let mut query = format!("aggregate_type={wanted}{stored}");
     loop {
@@ -278,12 +279,16 @@ fn from_node(
 }
 
 /// Fetches one page from a node. Retryable errors are retried for long enough to outlast a leader election.
-pub(crate) fn get_page(url: &str, path: &str) -> Result<Page, RequestError> {
+pub(crate) fn get_page(url: &str, path: &str) -> Result<Page, Failure> {
+    let node = Node {
+        timeout: REQUEST_TIMEOUT,
+        ..Node::new(url, false)
+    };
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
-        let page = client::get_page(url, path, REQUEST_TIMEOUT);
-        let problem = page.as_ref().err().and_then(refusal::problem);
-        let is_retryable = problem.is_some_and(|problem| problem["retryable"] == true);
+        let page = node.send(Method::GET, path, None);
+        let problem = page.as_ref().err().and_then(Failure::problem);
+        let is_retryable = problem.is_some_and(|it| it.retryable);
         if !is_retryable || backoff.failures() + 1 >= MAX_ATTEMPTS {
             return page;
         }

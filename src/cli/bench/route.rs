@@ -6,16 +6,17 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use phalanx_actors::layout::{Boundaries, Layout};
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::shard_of;
-use serde::Deserialize;
+use phalanx_cluster::membership::advice::ClusterStatus;
+use phalanx_net::status::ShardList;
 
 use super::args::{Args, Route};
 use super::choice::Random;
 use super::response::leader_hint;
 use super::run::BenchError;
 use super::template::{NUMBER_DIGITS, put_decimal};
-use crate::cli::client;
+use crate::cli::ask::Node;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -34,36 +35,18 @@ pub(crate) struct Directory {
     boundary_shard: Option<u32>,
 }
 
-#[derive(Debug, Deserialize)]
-struct Member {
-    node: u64,
-    #[serde(default)]
-    boundaries: Boundaries,
-}
-
-#[derive(Debug, Deserialize)]
-struct Shards {
-    shards: Vec<Shard>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Shard {
-    shard: u32,
-    leader: Option<u64>,
-}
-
 impl Directory {
     /// Fetches the node ids and shard leaders; `None` for `--route any`.
     pub(super) fn ask(args: &Args) -> Result<Option<Self>, BenchError> {
         if args.route == Route::Any {
             return Ok(None);
         }
-        let mut members: Vec<Member> = args
+        let mut members: Vec<ClusterStatus> = args
             .urls
             .iter()
-            .map(|url| get::<Member>(url, "/v1/cluster", args.timeout))
+            .map(|url| get::<ClusterStatus>(url, "/v1/cluster", args.timeout))
             .collect::<Result<_, BenchError>>()?;
-        let nodes: Vec<u64> = members.iter().map(|it| it.node).collect();
+        let nodes: Vec<u64> = members.iter().map(|it| it.view.node).collect();
         let mut directory = Self::new(args.route, &nodes, leaders(args)?)?;
         let boundaries = members.pop().map(|it| it.boundaries).unwrap_or_default();
         let layout = Layout::with_boundaries(directory.shards(), boundaries);
@@ -203,7 +186,7 @@ fn leaders(args: &Args) -> Result<Vec<u64>, BenchError> {
     let url = args.urls.first().map_or("", String::as_str);
     let deadline = Instant::now() + args.timeout;
     loop {
-        let mut shards = get::<Shards>(url, "/v1/shards", args.timeout)?.shards;
+        let mut shards = get::<ShardList>(url, "/v1/shards", args.timeout)?.shards;
         shards.sort_by_key(|shard| shard.shard);
         let leaders: Option<Vec<u64>> = shards.iter().map(|shard| shard.leader).collect();
         match leaders {
@@ -220,13 +203,15 @@ fn leaders(args: &Args) -> Result<Vec<u64>, BenchError> {
 fn get<T: serde::de::DeserializeOwned>(
     url: &str,
     path: &str,
-    time_limit: Duration,
+    timeout: Duration,
 ) -> Result<T, BenchError> {
-    let body = client::get(url, path, time_limit).map_err(|error| {
+    let node = Node {
+        timeout,
+        ..Node::new(url, false)
+    };
+    node.get(path).map(|it| it.value).map_err(|error| {
         BenchError::Route(format!("{error} (`--route any` does not look up leaders)"))
-    })?;
-    serde_json::from_slice(&body)
-        .map_err(|error| BenchError::Route(format!("{url}{path} cannot be read: {error}")))
+    })
 }
 
 #[cfg(test)]

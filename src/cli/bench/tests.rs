@@ -140,21 +140,32 @@ fn the_clients_of_several_nodes_are_spread_over_them() {
     assert_accounted(&report, seen.iter().sum(), 0);
 }
 
+fn cluster_of(node: u64) -> String {
+    serde_json::json!({"name": "bench", "node": node, "shards": 2, "members": []}).to_string()
+}
+
+/// The answer of `/v1/shards` for these shards and their leaders.
+fn shards(leaders: &[(u32, u64)]) -> String {
+    let view = |(shard, leader): &(u32, u64)| {
+        serde_json::json!({
+            "shard": shard, "leader": leader, "term": 1, "voters": [], "followers": [], "serving": true,
+        })
+    };
+    serde_json::json!({"shards": Vec::from_iter(leaders.iter().map(view))}).to_string()
+}
+
 /// A node of a two-shard cluster: node 1 leads shard 0, and node 2 shard 1. With `moves`, shard 1 changes leader
 /// after the first lookup.
 fn member(node: u64, moves: bool) -> (SocketAddr, Arc<AtomicU64>) {
     let asked = AtomicU64::new(0);
     serve(move |_, request| {
         if request.starts_with("GET /v1/cluster ") {
-            return reply("200 OK", &format!(r#"{{"node":{node}}}"#));
+            return reply("200 OK", &cluster_of(node));
         }
         if request.starts_with("GET /v1/shards ") {
             let second = asked.fetch_add(1, Ordering::Relaxed) > 0;
             let leader = if moves && second { 1 } else { 2 };
-            let shards = format!(
-                r#"{{"shards":[{{"shard":1,"leader":{leader}}},{{"shard":0,"leader":1}}]}}"#
-            );
-            return reply("200 OK", &shards);
+            return reply("200 OK", &shards(&[(1, leader), (0, 1)]));
         }
         let (_, rest) = request.split_once("/account/").unwrap();
         let id = &rest[.."bench-00000000".len()];
@@ -200,13 +211,10 @@ fn requests_follow_the_leader_that_a_reply_names() {
     let addresses = [1, 2].map(|node| {
         let (address, _) = serve(move |_, request| {
             if request.starts_with("GET /v1/cluster ") {
-                return reply("200 OK", &format!(r#"{{"node":{node}}}"#));
+                return reply("200 OK", &cluster_of(node));
             }
             let hint = format!("phalanx-route: node=n{node}t0, leader=n2t0, shard=0, shards=1");
-            reply(
-                &format!("200 OK\r\n{hint}"),
-                r#"{"shards":[{"shard":0,"leader":1}]}"#,
-            )
+            reply(&format!("200 OK\r\n{hint}"), &shards(&[(0, 1)]))
         });
         address
     });

@@ -10,12 +10,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use self::local::{LocalCluster, LocalError, say};
 use self::nodes::{DemoNode, RESTART_DELAY};
 use self::traffic::Traffic;
-use crate::cli::client::{ClientOptions, RequestError};
+use crate::cli::ask::{Failure, encoded};
+use crate::cli::client::ClientOptions;
 use crate::cli::output;
 use crate::node::NodeBuilder;
 
@@ -34,7 +34,7 @@ enum DemoError {
     #[error("cannot listen at 127.0.0.1:{port}: {source}; leave out --port to get a free one")]
     Port { port: u16, source: io::Error },
     #[error("failed to store the sample data: {0}")]
-    Seed(#[from] RequestError),
+    Seed(#[from] Failure),
 }
 
 impl Arguments {
@@ -99,7 +99,7 @@ fn pause(elapsed: Duration) -> Duration {
 /// The console's address, and what to try there.
 fn guide(console: &DemoNode, victim: &DemoNode) -> String {
     let url = &console.url;
-    let insert = utf8_percent_encode(stories::LATE_PAYMENT, NON_ALPHANUMERIC);
+    let insert = encoded(stories::LATE_PAYMENT);
     format!(
         "
 The console is at {url}/

@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use clap::Args;
+use phalanx_answers::cluster::TransferBody;
 use phalanx_net::NodeId;
 use phalanx_net::status::{Drained, Moved, Undrained};
 use serde_json::json;
@@ -71,7 +72,7 @@ impl Transfer {
     pub(super) fn run(self) -> ExitCode {
         let (node, shard) = (self.connection.node(), self.shard);
         let path = format!("/v1/shards/{shard}/transfer");
-        let answer = node.post::<Moved>(&path, json!({ "to": self.to }));
+        let answer = node.post::<Moved>(&path, json!(TransferBody { to: self.to }));
         node.finish(answer.map(|moved| {
             let Moved { from, to, term, .. } = *moved;
             moved.report(if from == to {

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use phalanx_answers::cluster::NodeBody;
 use phalanx_base::util::duration;
 use phalanx_cluster::membership::advice::ClusterStatus;
 use phalanx_net::NodeId;
@@ -18,16 +19,15 @@ use phalanx_net::status::{
 };
 use serde_json::json;
 
-use super::super::{output, refusal, settings};
-use super::{REQUEST_TIMEOUT, role};
-use crate::cli::client::{RequestError, delete, get, post};
+use super::REQUEST_TIMEOUT;
+use crate::cli::ask::{Answer, Failure, Node, Report};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
+use crate::cli::table::variant_name;
+use crate::cli::{output, settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Waiting ends after this many consecutive failed polls. Some failures are expected, such as during a leader change.
 const MAX_FAILURES: u32 = 40;
-/// The timeout of a join or leave request. It includes time for the contacted node to find a leader.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
 pub(crate) struct Join {
@@ -65,103 +65,108 @@ struct Connection {
     json: bool,
 }
 
-/// Why requesting a membership change, or waiting for it, failed.
-#[derive(Debug, thiserror::Error)]
-enum WaitError {
-    #[error(transparent)]
-    Request(#[from] RequestError),
-    #[error("failed to parse the response from {url}: {source}")]
-    Malformed {
-        url: String,
-        #[source]
-        source: serde_json::Error,
-    },
-    #[error("node {id} is no longer a member; another operator may have removed it")]
-    Gone { id: NodeId },
-    #[error(
-        "node {id} is not fully connected and is not receiving any more replicas: {reason}. The cluster keeps \
-         trying. If the address is wrong, repeat the join with the right one; if the node will not come up, \
-         remove it with `phalanx cluster leave --id {id}`"
-    )]
-    Absent { id: NodeId, reason: String },
+/// The result of one poll.
+enum Progress {
+    /// The change is under way, as this message describes.
+    Running(String),
+    Done,
+    /// Waiting is pointless, for this reason.
+    Stuck(String),
 }
 
 impl Join {
     pub(super) fn run(self) -> ExitCode {
-        let body = json!({ "id": self.id, "address": self.address }).to_string();
-        let response = post(&self.connection.url, "/v1/nodes", &body, CHANGE_TIMEOUT);
+        let body = NodeBody {
+            id: self.id,
+            address: self.address.clone(),
+        };
+        let response = self.connection.node().post("/v1/nodes", json!(body));
         let reached = Cell::new((Instant::now(), 0));
         let joined = || self.join_progress(&reached);
         let code = (self.connection).end(self.id, response, joined, "has joined the cluster");
-        if code == ExitCode::SUCCESS {
-            for advice in self.advice().unwrap_or_default() {
-                settings::warn(&output::printable(&advice));
+        // A failure to fetch the advice does not affect the join.
+        if code == ExitCode::SUCCESS
+            && let Ok(cluster) = self.connection.cluster()
+        {
+            for advice in &cluster.advice {
+                settings::warn(&output::printable(advice));
             }
         }
         code
     }
 
-    /// Fetches the cluster's advice after the join. A failure here does not affect the join.
-    fn advice(&self) -> Result<Vec<String>, WaitError> {
-        let answer = get(&self.connection.url, "/v1/cluster", REQUEST_TIMEOUT)?;
-        Ok(self.connection.read::<ClusterStatus>(&answer)?.advice)
-    }
-
-    /// Returns the join's progress, or `None` once it is complete. Fails if the contacted member does not list
-    /// the new node yet.
+    /// Fails if the contacted member does not list the new node yet.
     ///
     /// `reached` records the last time that the new node was connected in both directions or gained a replica,
     /// and how many replicas it had at that time.
-    fn join_progress(&self, reached: &Cell<(Instant, u32)>) -> Result<Option<String>, WaitError> {
-        let id = self.id;
-        let (cluster, member) = self
-            .connection
-            .fetch_member(id)?
-            .ok_or(WaitError::Gone { id })?;
-        let words = change_progress(&cluster, &member);
+    fn join_progress(&self, reached: &Cell<(Instant, u32)>) -> Result<Progress, Failure> {
+        let (id, cluster) = (self.id, self.connection.cluster()?.view);
+        let Some(member) = cluster.members.iter().find(|it| it.id == id) else {
+            let why =
+                format!("node {id} is no longer a member; another operator may have removed it");
+            return Err(Failure::Incomplete { why, body: None });
+        };
+        let words = change_progress(&cluster, member);
         let (since, had) = reached.get();
         let has = member.leads + member.follows;
         let is_connected = matches!(member.state, MemberState::This | MemberState::Connected);
         if is_connected && member.reason.is_none() || has > had {
             reached.set((Instant::now(), has));
         } else if words.is_some() && since.elapsed() >= self.patience {
-            let reason = member.reason.unwrap_or_default();
-            return Err(WaitError::Absent { id, reason });
+            let reason = member.reason.as_deref().unwrap_or_default();
+            return Ok(Progress::Stuck(format!(
+                "node {id} is not fully connected and is not receiving any more replicas: {reason}. The cluster keeps \
+                 trying. If the address is wrong, repeat the join with the right one; if the node will not come up, \
+                 remove it with `phalanx cluster leave --id {id}`"
+            )));
         }
-        Ok(words)
+        Ok(words.map_or(Progress::Done, Progress::Running))
     }
 }
 
 impl Leave {
     pub(super) fn run(self) -> ExitCode {
-        let path = format!("/v1/nodes/{}", self.id);
-        let ask = || delete(&self.connection.url, &path, CHANGE_TIMEOUT);
+        let (id, node) = (self.id, self.connection.node());
+        let ask = || node.delete::<MemberChange>(&format!("/v1/nodes/{id}"));
         let left = || {
             // Poll by repeating the leave request: it is idempotent, and its answer is authoritative whichever
             // node is asked.
-            let change: MemberChange = self.connection.read(&ask()?)?;
-            let seen = self.connection.fetch_member(self.id)?;
-            let words = seen.and_then(|(cluster, member)| change_progress(&cluster, &member));
-            let left = change.standing == MembershipStatus::Removed;
-            Ok((!left).then(|| words.unwrap_or_else(|| format!("node {}: leaving", self.id))))
+            let (change, cluster) = (ask()?, self.connection.cluster()?.view);
+            let member = cluster.members.iter().find(|it| it.id == id);
+            let words = member.and_then(|member| change_progress(&cluster, member));
+            Ok(match change.standing {
+                MembershipStatus::Removed => Progress::Done,
+                _ => Progress::Running(words.unwrap_or_else(|| format!("node {id}: leaving"))),
+            })
         };
-        self.connection
-            .end(self.id, ask(), left, "has left the cluster")
+        self.connection.end(id, ask(), left, "has left the cluster")
     }
 }
 
 impl Connection {
+    fn node(&self) -> Node<'_> {
+        Node::new(&self.url, self.json)
+    }
+
+    fn cluster(&self) -> Result<ClusterStatus, Failure> {
+        let node = Node {
+            timeout: REQUEST_TIMEOUT,
+            ..self.node()
+        };
+        Ok(node.get("/v1/cluster")?.value)
+    }
+
     /// Takes the `response` to a join or leave request, waits for the change unless `--no-wait` is set, and prints the
-    /// outcome. `poll` returns a progress message, or `None` when the change is complete.
+    /// outcome.
     fn end(
         &self,
         id: NodeId,
-        response: Result<Vec<u8>, RequestError>,
-        poll: impl Fn() -> Result<Option<String>, WaitError>,
+        response: Result<Answer<MemberChange>, Failure>,
+        poll: impl Fn() -> Result<Progress, Failure>,
         done: &str,
     ) -> ExitCode {
-        let waited = response.map_err(WaitError::from).and_then(|answer| {
-            let mut change: MemberChange = self.read(&answer)?;
+        self.node().finish(response.and_then(|answer| {
+            let mut change = answer.value;
             let goal = match change.standing {
                 MembershipStatus::Joining | MembershipStatus::Member => MembershipStatus::Member,
                 MembershipStatus::Leaving | MembershipStatus::Removed => MembershipStatus::Removed,
@@ -170,58 +175,30 @@ impl Connection {
                 wait(poll)?;
                 change.standing = goal;
             }
-            Ok((change.standing == goal, change))
-        });
-        match waited {
-            Ok((_, change)) if self.json => {
-                output::result(format!("{:#}\n", json!(change)).as_bytes())
-            }
-            Ok((true, _)) => output::result(format!("node {id} {done}\n").as_bytes()),
-            Ok((false, _)) => output::result(
-                format!(
-                    "accepted; `phalanx cluster status --url {}` shows the progress of node {id}\n",
-                    self.url
-                )
-                .as_bytes(),
-            ),
-            Err(WaitError::Request(error)) => {
-                refusal::show(&error, refusal::Subject::Node(&self.url), self.json)
-            }
-            Err(error) => output::failed(&error),
-        }
-    }
-
-    fn read<T: serde::de::DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, WaitError> {
-        let url = self.url.clone();
-        serde_json::from_slice(bytes).map_err(|source| WaitError::Malformed { url, source })
-    }
-
-    /// Fetches the contacted node's view of the cluster and of member `id`. `None` if it lists no such member.
-    fn fetch_member(&self, id: NodeId) -> Result<Option<(ClusterView, MemberView)>, WaitError> {
-        let cluster: ClusterView = self.read(&get(&self.url, "/v1/cluster", REQUEST_TIMEOUT)?)?;
-        let member = cluster.members.iter().find(|member| member.id == id);
-        let member = member.cloned();
-        Ok(member.map(|member| (cluster, member)))
+            let url = &self.url;
+            let text = match change.standing == goal {
+                true => format!("node {id} {done}\n"),
+                false => format!("accepted; `phalanx cluster status --url {url}` shows the progress of node {id}\n"),
+            };
+            Ok(Report::new(text, format!("{:#}", json!(change))))
+        }))
     }
 }
 
 /// Polls until a change is complete.
-fn wait(poll: impl Fn() -> Result<Option<String>, WaitError>) -> Result<(), WaitError> {
+fn wait(poll: impl Fn() -> Result<Progress, Failure>) -> Result<(), Failure> {
     let mut progress = ProgressLine::new(WithoutTerminal::EachChange);
     let mut failures = 0;
     let ended = loop {
         match poll() {
-            Ok(Some(words)) => {
+            Ok(Progress::Running(words)) => {
                 failures = 0;
                 progress.show(&words);
             }
-            Ok(None) => break Ok(()),
-            Err(error) => {
-                failures += 1;
-                if failures >= MAX_FAILURES || matches!(error, WaitError::Absent { .. }) {
-                    break Err(error);
-                }
-            }
+            Ok(Progress::Done) => break Ok(()),
+            Ok(Progress::Stuck(why)) => break Err(Failure::Incomplete { why, body: None }),
+            Err(failure) if failures + 1 >= MAX_FAILURES => break Err(failure),
+            Err(_) => failures += 1,
         }
         std::thread::sleep(POLL_INTERVAL);
     };
@@ -246,7 +223,7 @@ fn change_progress(cluster: &ClusterView, member: &MemberView) -> Option<String>
     Some(format!(
         "node {}: {}{away}, holds {} shard replicas; {} still to be moved in the cluster{why}",
         member.id,
-        role(member.role),
+        variant_name(member.role),
         member.leads + member.follows,
         cluster.pending_moves
     ))

@@ -12,15 +12,16 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueHint};
 use phalanx_actors::layout::{self, Layout};
+use phalanx_answers::backup;
 use phalanx_cluster::membership::advice::ClusterStatus;
-use phalanx_cluster::survey::TypeSummary;
-use serde::Deserialize;
+use phalanx_cluster::survey::{SurveyPage, TypeSummary};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use toml_edit::DocumentMut;
 
+use crate::cli::ask::{Failure, Node, Report};
 use crate::cli::backup::export::get_page;
-use crate::cli::{output, refusal};
+use crate::cli::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -37,42 +38,32 @@ pub(crate) struct Arguments {
     json: bool,
 }
 
-#[derive(Debug, Deserialize)]
-struct Page {
-    summary: TypeSummary,
-    deployed: Vec<String>,
-    next_cursor: Option<String>,
-}
-
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
-        match self.plan() {
-            Ok(text) => output::result(text.as_bytes()),
+        match self.config.as_deref().map(read_settings).transpose() {
+            Ok(old_file) => Node::new(&self.url, self.json).finish(self.plan(old_file)),
             Err(code) => code,
         }
     }
 
-    fn plan(&self) -> Result<String, ExitCode> {
-        let old_file = self.config.as_deref().map(read_settings).transpose()?;
+    fn plan(&self, old_file: Option<DocumentMut>) -> Result<Report, Failure> {
         let status: ClusterStatus = self.get("/v1/cluster")?;
         let current = Layout::with_boundaries(status.view.shards, status.boundaries);
         let (summary, deployed) = self.survey()?;
         let planned = choose(self.shards, &current, &summary);
         let warnings = warnings(&planned, &current, &summary);
-        if !self.json {
-            let mut text = match old_file {
-                Some(file) => self.standby_file(file, &planned)?,
-                None => settings(&planned, &summary),
-            };
-            for warning in &warnings {
-                writeln!(text, "# warning: {}", output::printable(warning)).ok();
-            }
-            if self.shards > 1 && !deployed.is_empty() {
-                text += "# A transaction that has not run yet may need another boundary.\n";
-                let names = output::printable(&Vec::from_iter(deployed).join(", "));
-                writeln!(text, "# Check these deployed transactions: {names}").ok();
-            }
-            return Ok(text);
+        let mut text = match old_file {
+            Some(file) => self.standby_file(file, &planned)?,
+            None => settings(&planned, &summary),
+        };
+        for warning in &warnings {
+            writeln!(text, "# warning: {}", output::printable(warning)).ok();
+        }
+        if self.shards > 1 && !deployed.is_empty() {
+            text += "# A transaction that has not run yet may need another boundary.\n";
+            let names =
+                output::printable(&Vec::from_iter(deployed.iter().map(String::as_str)).join(", "));
+            writeln!(text, "# Check these deployed transactions: {names}").ok();
         }
         let boundaries = planned.boundaries();
         let shares = boundaries
@@ -83,15 +74,17 @@ impl Arguments {
             "shards": self.shards, "boundaries": boundaries, "shares": shares, "warnings": warnings,
             "events": summary.events, "transactions": summary.transactions, "deployed": deployed,
         });
-        Ok(format!("{plan:#}\n"))
+        Ok(Report::new(text, format!("{plan:#}")))
     }
 
-    fn standby_file(&self, old: DocumentMut, planned: &Layout) -> Result<String, ExitCode> {
-        let backup: phalanx_backup::Status = self.get("/v1/backup")?;
+    fn standby_file(&self, old: DocumentMut, planned: &Layout) -> Result<String, Failure> {
+        let backup: backup::Status = self.get("/v1/backup")?;
         let Some(url) = &backup.url else {
-            return Err(output::failed(
-                &"this cluster writes no backup for a standby to follow; set backup.url on all members first",
-            ));
+            let why = "this cluster writes no backup for a standby to follow; set backup.url on all members first";
+            return Err(Failure::Incomplete {
+                why: why.to_owned(),
+                body: None,
+            });
         };
         let timeline = backup.timeline;
         Ok(standby_file::derive(
@@ -102,11 +95,11 @@ impl Arguments {
     }
 
     /// Returns a summary of the cluster's events and transactions, and the deployed transactions' names.
-    fn survey(&self) -> Result<(TypeSummary, BTreeSet<String>), ExitCode> {
+    fn survey(&self) -> Result<(TypeSummary, BTreeSet<String>), Failure> {
         let mut deployed = BTreeSet::new();
         let (mut summary, mut next) = (TypeSummary::default(), Some(String::new()));
         while let Some(cursor) = next {
-            let page: Page = self.get(&format!("/v1/cluster/survey?cursor={cursor}"))?;
+            let page: SurveyPage = self.get(&format!("/v1/cluster/survey?cursor={cursor}"))?;
             summary.merge(page.summary);
             deployed.extend(page.deployed);
             next = page.next_cursor;
@@ -118,15 +111,9 @@ impl Arguments {
         Ok((summary, deployed))
     }
 
-    fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ExitCode> {
-        let url = &self.url;
-        let page = get_page(url, path)
-            .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
-        serde_json::from_slice(&page.body).map_err(|error| {
-            output::failed(&format_args!(
-                "failed to parse the response from {url}: {error}"
-            ))
-        })
+    fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        let page = get_page(&self.url, path)?;
+        Ok(Node::new(&self.url, self.json).parse(page.body)?.value)
     }
 }
 

@@ -228,7 +228,11 @@ impl Arguments {
             let path = format!(
                 "/v1/aggregates/{kind}?complete=true&prefix={prefix}&limit=1000&cursor={cursor}"
             );
-            let page: Listing = self.parse(&get_page(&self.url, &path)?.body)?;
+            let page = get_page(&self.url, &path).map_err(|failure| match failure {
+                crate::cli::ask::Failure::Request(error) => error,
+                other => self.invalid(io::Error::other(other)),
+            })?;
+            let page: Listing = self.parse(&page.body)?;
             ids.extend(page.aggregates.into_iter().map(|it| it.aggregate_id));
             line.show(&format!("{} aggregates found", ids.len()));
             next = page.next_cursor;

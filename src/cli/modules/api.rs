@@ -1,17 +1,23 @@
 //! The requests to `/v1/modules`. All of them are safe to repeat.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use phalanx_answers::modules::logs::ModuleLogs;
+use phalanx_answers::modules::{
+    Activate, ActiveModule, AllDeployed, Deployed, ModuleList, Sources,
+};
+use phalanx_modules::ModuleContract;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::bundle::ModuleSource;
-use crate::cli::client::{self, RequestError};
+use super::report;
+use crate::cli::ask::{Answer, Failure, Node, Report, encoded};
+use crate::cli::{output, settings};
 
-/// What is percent-encoded in a path segment.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
 /// The timeout for a deployment. It is long, because the node may have to search the whole log.
 const DEPLOY_TIMEOUT: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,15 +25,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PERIOD: Duration = Duration::from_secs(30);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// A request that did not succeed.
-#[derive(Debug, thiserror::Error)]
-#[error("{last}")]
-pub(super) struct Failure {
-    pub(super) last: RequestError,
-    /// Whether an attempt had an unknown outcome, so that it may have activated a module version despite the failure.
-    pub(super) may_have_applied: bool,
-}
 
 /// The flags of a deployment.
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -65,145 +62,203 @@ impl DeployFlags {
     }
 }
 
-/// A client of `/v1/modules`. The field is the node's URL.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Api<'a>(pub(super) &'a str);
+/// A client of `/v1/modules`.
+#[derive(Debug)]
+pub(super) struct Api<'a> {
+    node: Node<'a>,
+    retry_period: Duration,
+    /// Whether an attempt had an unknown outcome, so that it may have activated a module version despite a failure.
+    pub(super) may_have_applied: Cell<bool>,
+}
 
-impl Api<'_> {
-    pub(super) fn list(self) -> Result<Vec<u8>, Failure> {
-        read(|| client::get(self.0, "/v1/modules", REQUEST_TIMEOUT))
+impl<'a> Api<'a> {
+    pub(super) fn new(url: &'a str, json: bool) -> Self {
+        Self {
+            node: Node {
+                timeout: REQUEST_TIMEOUT,
+                ..Node::new(url, json)
+            },
+            retry_period: RETRY_PERIOD,
+            may_have_applied: Cell::new(false),
+        }
     }
 
-    pub(super) fn logs(self, name: &str, after: Option<&str>) -> Result<Vec<u8>, Failure> {
-        let query = after.map(|it| format!("?after={}", utf8_percent_encode(it, ENCODED)));
-        let path = format!("{}/logs{}", path(name), query.unwrap_or_default());
-        read(|| client::get(self.0, &path, REQUEST_TIMEOUT))
+    pub(super) fn list(&self) -> Result<Answer<ModuleList>, Failure> {
+        self.get("/v1/modules")
     }
 
-    pub(super) fn show(self, name: &str) -> Result<Vec<u8>, Failure> {
-        read(|| client::get(self.0, &path(name), REQUEST_TIMEOUT))
+    pub(super) fn logs(
+        &self,
+        name: &str,
+        after: Option<&str>,
+    ) -> Result<Answer<ModuleLogs>, Failure> {
+        let query = after.map(|it| format!("?after={}", encoded(it)));
+        self.get(&format!("{}/logs{}", path(name), query.unwrap_or_default()))
     }
 
-    pub(super) fn contract(self, name: &str) -> Result<Vec<u8>, Failure> {
-        let path = path(name) + "/contract";
-        read(|| client::get(self.0, &path, REQUEST_TIMEOUT))
+    pub(super) fn show(&self, name: &str) -> Result<Answer<ActiveModule>, Failure> {
+        self.get(&path(name))
+    }
+
+    pub(super) fn contract(&self, name: &str) -> Result<Answer<ModuleContract>, Failure> {
+        self.get(&(path(name) + "/contract"))
     }
 
     pub(super) fn deploy(
-        self,
+        &self,
         module: &ModuleSource,
         flags: DeployFlags,
-    ) -> Result<Vec<u8>, Failure> {
+    ) -> Result<Answer<Deployed>, Failure> {
         let path = path(&module.name) + &flags.query();
-        let headers = [("content-type", "text/javascript")];
-        let put = || client::put_with(self.0, &path, &headers, &module.text, DEPLOY_TIMEOUT);
-        repeat(RETRY_PERIOD, !flags.dry_run, put)
+        let node = Node {
+            headers: &[("content-type", "text/javascript")],
+            ..self.deploying()
+        };
+        self.repeat(!flags.dry_run, || node.put(&path, &module.text))
     }
 
     pub(super) fn deploy_all(
-        self,
+        &self,
         modules: &[ModuleSource],
         flags: DeployFlags,
-    ) -> Result<Vec<u8>, Failure> {
-        let sources: BTreeMap<_, _> = modules.iter().map(|it| (&it.name, &it.text)).collect();
-        self.post("/v1/modules", &json!({"modules": sources}), flags)
+    ) -> Result<Answer<AllDeployed>, Failure> {
+        let modules = modules
+            .iter()
+            .map(|it| (it.name.clone(), it.text.clone()))
+            .collect();
+        let (path, body) = (
+            format!("/v1/modules{}", flags.query()),
+            json!(Sources { modules }),
+        );
+        self.repeat(!flags.dry_run, || self.deploying().post(&path, &body))
     }
 
     pub(super) fn activate(
-        self,
+        &self,
         name: &str,
-        version: u32,
+        version: u64,
         flags: DeployFlags,
-    ) -> Result<Vec<u8>, Failure> {
-        self.post(
-            &(path(name) + "/activate"),
-            &json!({"version": version}),
-            flags,
-        )
+    ) -> Result<Answer<Deployed>, Failure> {
+        let path = format!("{}/activate{}", path(name), flags.query());
+        let body = json!(Activate { version });
+        self.repeat(!flags.dry_run, || self.deploying().post(&path, &body))
     }
 
-    fn post(self, path: &str, body: &Value, flags: DeployFlags) -> Result<Vec<u8>, Failure> {
-        let (path, body) = (path.to_owned() + &flags.query(), body.to_string());
-        repeat(RETRY_PERIOD, !flags.dry_run, || {
-            client::post(self.0, &path, &body, DEPLOY_TIMEOUT)
-        })
+    /// [`Node::finish`], with the reasons of a refused deployment and advice about modules.
+    pub(super) fn finish(&self, result: Result<Report, Failure>) -> ExitCode {
+        let is_uncertain = result.is_err() && self.may_have_applied.get();
+        let problem = result.as_ref().err().and_then(Failure::problem);
+        let code = if !self.node.json
+            && let Some(problem) = problem
+            && let Some(next) = advice(&problem.code, self.node.url)
+        {
+            output::failed(&format_args!("{}\nNext: {next}", report::problem(&problem)))
+        } else {
+            self.node.finish(result)
+        };
+        if is_uncertain {
+            settings::warn(
+                "the module version may be active despite the error; repeating the command is safe",
+            );
+        }
+        code
+    }
+
+    fn deploying(&self) -> Node<'a> {
+        Node {
+            timeout: DEPLOY_TIMEOUT,
+            ..self.node
+        }
+    }
+
+    fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Answer<T>, Failure> {
+        self.repeat(false, || self.node.get(path))
+    }
+
+    fn repeat<T>(
+        &self,
+        is_change: bool,
+        mut ask: impl FnMut() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let deadline = Instant::now() + self.retry_period;
+        let mut delay = FIRST_RETRY_DELAY;
+        loop {
+            let failure = match ask() {
+                Ok(answer) => return Ok(answer),
+                Err(failure) => failure,
+            };
+            if is_change && (failure.is_unanswered() || matches!(failure.status(), Some(502 | 504)))
+            {
+                self.may_have_applied.set(true);
+            }
+            if !matches!(failure.status(), Some(503 | 504)) || Instant::now() >= deadline {
+                return Err(failure);
+            }
+            std::thread::sleep(delay);
+            delay = MAX_RETRY_DELAY.min(delay * 2);
+        }
     }
 }
 
 fn path(name: &str) -> String {
-    format!("/v1/modules/{}", utf8_percent_encode(name, ENCODED))
+    format!("/v1/modules/{}", encoded(name))
 }
 
-fn read(ask: impl FnMut() -> Result<Vec<u8>, RequestError>) -> Result<Vec<u8>, Failure> {
-    repeat(RETRY_PERIOD, false, ask)
-}
-
-fn repeat(
-    period: Duration,
-    is_change: bool,
-    mut ask: impl FnMut() -> Result<Vec<u8>, RequestError>,
-) -> Result<Vec<u8>, Failure> {
-    let deadline = Instant::now() + period;
-    let mut delay = FIRST_RETRY_DELAY;
-    let mut may_have_applied = false;
-    loop {
-        let last = match ask() {
-            Ok(answer) => return Ok(answer),
-            Err(error) => error,
-        };
-        let status = match &last {
-            RequestError::Status { status, .. } => status.split(' ').nth(1),
-            _ => None,
-        };
-        let is_unanswered = matches!(last, RequestError::Io { .. } | RequestError::NoHttp { .. });
-        may_have_applied |= is_change && (is_unanswered || matches!(status, Some("502" | "504")));
-        if !matches!(status, Some("503" | "504")) || Instant::now() >= deadline {
-            return Err(Failure {
-                last,
-                may_have_applied,
-            });
+/// Advice on what to do about the module-related problem `code`. `None` for any other code.
+fn advice(code: &str, url: &str) -> Option<String> {
+    let list = format!("`phalanx modules list --url {url}`");
+    Some(match code {
+        "module-invalid" => "correct the module and deploy it again.".to_owned(),
+        "module-incompatible" => format!("{url}/problems/{code} explains the reasons."),
+        "unknown-module" => format!("{list} shows the modules and their latest versions."),
+        "outcome-unknown" => format!("{list} shows the active versions."),
+        "content-too-large" => {
+            "make the module or its imports smaller, or raise `modules.max_source_bytes` on every node.".to_owned()
         }
-        std::thread::sleep(delay);
-        delay = MAX_RETRY_DELAY.min(delay * 2);
-    }
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::client::RequestError;
 
-    /// Simulates responses with these statuses, repeating the last one.
-    fn answered(period: Duration, statuses: &[u16]) -> (Result<Vec<u8>, Failure>, usize) {
+    /// Simulates responses with these statuses, repeating the last one. Returns whether the request succeeded, the
+    /// number of attempts, and whether one had an unknown outcome.
+    fn answered(retry_period: Duration, statuses: &[u16]) -> (bool, usize, bool) {
+        let api = Api {
+            retry_period,
+            ..Api::new("", false)
+        };
         let mut attempts = 0;
-        let outcome = repeat(period, true, || {
+        let outcome = api.repeat(true, || {
             let status = statuses[attempts.min(statuses.len() - 1)];
             attempts += 1;
             match http::StatusCode::from_u16(status).unwrap() {
-                http::StatusCode::OK => Ok(Vec::new()),
-                status => Err(RequestError::Status {
+                http::StatusCode::OK => Ok(()),
+                status => Err(Failure::Request(RequestError::Status {
                     url: String::new(),
                     status: format!("HTTP/1.1 {status}"),
                     text: String::new(),
-                }),
+                })),
             }
         });
-        (outcome, attempts)
+        (outcome.is_ok(), attempts, api.may_have_applied.get())
     }
 
     #[test]
     fn only_503_and_504_are_repeated_and_not_for_ever() {
+        assert_eq!(answered(RETRY_PERIOD, &[503, 504, 200]), (true, 3, true));
+        assert_eq!(answered(RETRY_PERIOD, &[409, 200]), (false, 1, false));
         assert!(matches!(
-            answered(RETRY_PERIOD, &[503, 504, 200]),
-            (Ok(_), 3)
+            answered(FIRST_RETRY_DELAY, &[503]),
+            (false, _, false)
         ));
-        assert!(matches!(answered(RETRY_PERIOD, &[409, 200]), (Err(_), 1)));
-        let (outcome, _) = answered(FIRST_RETRY_DELAY, &[503]);
-        assert!(!outcome.unwrap_err().may_have_applied);
     }
 
     #[test]
     fn a_later_refusal_does_not_hide_an_unknown_outcome() {
-        let (outcome, _) = answered(RETRY_PERIOD, &[504, 503, 403]);
-        assert!(outcome.unwrap_err().may_have_applied);
+        assert_eq!(answered(RETRY_PERIOD, &[504, 503, 403]), (false, 3, true));
     }
 }

@@ -5,16 +5,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, ValueHint};
-use phalanx_actors::modules::contracts::Item;
 use phalanx_base::settings::ModuleSettings;
 use phalanx_modules::offline::OfflineModules;
-use phalanx_modules::{EngineOptions, LoadError, NextContract, check_name};
-use serde::{Deserialize, Serialize};
+use phalanx_modules::{EngineOptions, LoadError, ModuleContract, NextContract, check_name};
 use serde_json::{Map, Value};
 
-use super::api::{Api, Failure};
+use super::api::Api;
 use super::bundle::{self, BundleError, ModuleSource};
-use super::{Connection, printable_lines};
+use super::printable_lines;
+use crate::cli::ask::{Failure, Report};
 use crate::cli::{output, settings};
 
 /// How every contract file begins.
@@ -34,13 +33,6 @@ pub(super) struct Arguments {
     name: Option<String>,
 }
 
-/// The answer of `/v1/modules/NAME/contract`.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Contract {
-    name: String,
-    pub(super) exports: Vec<Item>,
-}
-
 #[derive(Debug, thiserror::Error)]
 enum ContractError {
     #[error(transparent)]
@@ -49,28 +41,26 @@ enum ContractError {
     Load(#[from] LoadError),
     #[error(transparent)]
     Request(#[from] Failure),
-    #[error("failed to read the node's answer: {0}")]
-    Answer(#[from] serde_json::Error),
 }
 
 impl Arguments {
-    pub(super) fn run(&self, connection: &Connection) -> ExitCode {
-        match self.contract(Api(&connection.node.url)) {
-            Ok(contract) if connection.json => {
-                output::result(format!("{}\n", serde_json::json!(contract)).as_bytes())
-            }
-            Ok(contract) => output::result(contract.typescript().as_bytes()),
-            Err(ContractError::Request(failure)) => connection.show_failure(&failure),
+    pub(super) fn run(&self, api: &Api<'_>) -> ExitCode {
+        match self.contract(api) {
+            Ok(it) => api.finish(Ok(Report::new(
+                typescript(&it),
+                serde_json::json!(it).to_string(),
+            ))),
+            Err(ContractError::Request(failure)) => api.finish(Err(failure)),
             Err(error) => output::failed(&printable_lines(&error.to_string())),
         }
     }
 
-    fn contract(&self, api: Api<'_>) -> Result<Contract, ContractError> {
-        let mut contract: Contract = match check_name(&self.module) {
-            Ok(()) => serde_json::from_slice(&api.contract(&self.module)?)?,
+    fn contract(&self, api: &Api<'_>) -> Result<ModuleContract, ContractError> {
+        let mut contract = match check_name(&self.module) {
+            Ok(()) => api.contract(&self.module)?.value,
             Err(_) => {
                 let source = bundle::source_of(Path::new(&self.module), self.name.as_deref())?;
-                Contract::of_source(&source)?
+                of_source(&source)?
             }
         };
         if let Some(file) = &self.next {
@@ -101,32 +91,30 @@ fn load(source: &ModuleSource) -> Result<OfflineModules, LoadError> {
     Ok(modules)
 }
 
-impl Contract {
-    pub(super) fn of_source(source: &ModuleSource) -> Result<Self, LoadError> {
-        let loaded = load(source)?;
-        let exports = loaded.module(&source.name).map(|it| it.exports());
-        Ok(Self {
-            name: source.name.clone(),
-            exports: Vec::from_iter(exports.into_iter().flatten().map(Item::published)),
-        })
-    }
+pub(super) fn of_source(source: &ModuleSource) -> Result<ModuleContract, LoadError> {
+    let loaded = load(source)?;
+    let exports = loaded.module(&source.name).map(|it| it.exports());
+    Ok(ModuleContract::new(
+        source.name.clone(),
+        exports.unwrap_or_default(),
+    ))
+}
 
-    /// The contract as nested objects, from whose schemas the SDK derives the types.
-    pub(super) fn typescript(&self) -> String {
-        let mut tree = Value::Object(Map::new());
-        for item in &self.exports {
-            let keys = item.part().keys().into_iter();
-            *keys.fold(&mut tree, |parent, key| &mut parent[key]) = serde_json::json!(item);
-        }
-        let name = &self.name;
-        let prefix = match name.starts_with(|it: char| it.is_ascii_digit()) {
-            true => "_",
-            false => "",
-        };
-        // Unlike a constant, an export may have a reserved word as its name.
-        format!(
-            "{HEADER} Do not edit it.\n// What `{name}` exports to other modules.\n\n\
-             const contract = {tree:#} as const;\n\nexport {{ contract as {prefix}{name} }};\n"
-        )
+/// The contract as nested objects, from whose schemas the SDK derives the types.
+pub(super) fn typescript(contract: &ModuleContract) -> String {
+    let mut tree = Value::Object(Map::new());
+    for item in &contract.exports {
+        let keys = item.part().keys().into_iter();
+        *keys.fold(&mut tree, |parent, key| &mut parent[key]) = serde_json::json!(item);
     }
+    let name = &contract.name;
+    let prefix = match name.starts_with(|it: char| it.is_ascii_digit()) {
+        true => "_",
+        false => "",
+    };
+    // Unlike a constant, an export may have a reserved word as its name.
+    format!(
+        "{HEADER} Do not edit it.\n// What `{name}` exports to other modules.\n\n\
+             const contract = {tree:#} as const;\n\nexport {{ contract as {prefix}{name} }};\n"
+    )
 }

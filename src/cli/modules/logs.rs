@@ -5,11 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use phalanx_modules::logs::{ModuleLogEntry, ModuleLogs};
+use phalanx_answers::modules::logs::ModuleLogEntry;
 
-use super::Connection;
 use super::api::Api;
-use crate::cli::client::RequestError;
+use crate::cli::ask::{Answer, Failure};
 use crate::cli::{output, settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,24 +23,18 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    pub(super) fn run(&self, connection: &Connection) -> ExitCode {
+    pub(super) fn run(&self, api: &Api<'_>, json: bool) -> ExitCode {
         let (mut after, mut warned) = (None::<String>, Vec::new());
         loop {
             let mut warnings = Vec::new();
-            match Api(&connection.node.url).logs(&self.name, after.as_deref()) {
-                Ok(answer) => {
-                    let logs: ModuleLogs = match serde_json::from_slice(&answer) {
-                        Ok(logs) => logs,
-                        Err(error) => {
-                            return output::failed(&format_args!("unreadable logs: {error}"));
-                        }
-                    };
+            match api.logs(&self.name, after.as_deref()) {
+                Ok(Answer { value: logs, body }) => {
                     if logs.truncated {
                         settings::warn("some of the module's earlier log entries are not shown");
                     }
-                    let text = match connection.json {
+                    let text = match json {
                         true if after.is_none() || !logs.entries.is_empty() => {
-                            format!("{}\n", String::from_utf8_lossy(&answer))
+                            format!("{}\n", String::from_utf8_lossy(&body))
                         }
                         _ => logs.entries.iter().map(line).collect(),
                     };
@@ -52,12 +45,12 @@ impl Logs {
                     after = Some(logs.next_after);
                 }
                 // With `--follow`, keep polling after a connection error, because the node may be restarting.
-                Err(failure)
-                    if after.is_some() && !matches!(failure.last, RequestError::Status { .. }) =>
+                Err(failure @ Failure::Request(_))
+                    if after.is_some() && failure.status().is_none() =>
                 {
                     warnings.push(failure.to_string());
                 }
-                Err(failure) => return connection.show_failure(&failure),
+                Err(failure) => return api.finish(Err(failure)),
             }
             for warning in warnings.iter().filter(|it| !warned.contains(*it)) {
                 settings::warn(&output::printable(&format!(

@@ -14,15 +14,15 @@ mod tool;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::slice;
 
 use clap::{Args, Subcommand, ValueHint};
-use serde::de::DeserializeOwned;
+use phalanx_answers::modules::Deployed;
 
-use self::api::{Api, DeployFlags, Failure};
+use self::api::{Api, DeployFlags};
 use self::bundle::{BundleError, ModuleSource};
-use self::report::{Deployment, Deployments, Module, Modules};
 use super::client::NodeUrl;
-use super::{output, refusal, settings};
+use super::output;
 
 const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.";
 
@@ -84,18 +84,15 @@ impl Deploy {
             }
             modules.push(module);
         }
-        let (api, flags) = (Api(&self.connection.node.url), self.flags);
-        match &modules[..] {
-            [module] => self
-                .connection
-                .show_deployment(api.deploy(module, flags), flags.dry_run),
-            _ => self
-                .connection
-                .show(api.deploy_all(&modules, flags), |all: &Deployments| {
-                    all.warn();
-                    all.text(flags.dry_run)
-                }),
-        }
+        let (api, flags) = (self.connection.api(), self.flags);
+        api.finish(match &modules[..] {
+            [module] => api
+                .deploy(module, flags)
+                .map(|it| it.report(self.connection.deployed(slice::from_ref(&*it), flags))),
+            _ => api
+                .deploy_all(&modules, flags)
+                .map(|it| it.report(self.connection.deployed(&it.modules, flags))),
+        })
     }
 }
 
@@ -126,7 +123,7 @@ enum Command {
         /// Name of the module
         name: String,
         /// Number of the version
-        version: u32,
+        version: u64,
         #[command(flatten)]
         flags: DeployFlags,
     },
@@ -134,82 +131,36 @@ enum Command {
 
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
-        let connection = &self.connection;
-        let api = Api(&connection.node.url);
-        match &self.command {
-            Command::Logs(logs) => logs.run(connection),
-            Command::Contract(contract) => contract.run(connection),
-            Command::List => connection.show(api.list(), Modules::text),
-            Command::Show { name } => connection.show(api.show(name), Module::text),
+        let (api, json) = (self.connection.api(), self.connection.json);
+        api.finish(match &self.command {
+            Command::Logs(logs) => return logs.run(&api, json),
+            Command::Contract(contract) => return contract.run(&api),
+            Command::List => api.list().map(|it| it.report(report::list(&it.modules))),
+            Command::Show { name } => api.show(name).map(|it| it.report(report::module(&it))),
             Command::Activate {
                 name,
                 version,
                 flags,
-            } => connection.show_deployment(api.activate(name, *version, *flags), flags.dry_run),
-        }
+            } => {
+                let answer = api.activate(name, *version, *flags);
+                answer.map(|it| it.report(self.connection.deployed(slice::from_ref(&*it), *flags)))
+            }
+        })
     }
 }
 
 impl Connection {
-    fn show_deployment(&self, answer: Result<Vec<u8>, Failure>, is_dry_run: bool) -> ExitCode {
-        self.show(answer, |deployment: &Deployment| {
-            deployment.warn();
-            deployment.text(is_dry_run)
-        })
+    fn api(&self) -> Api<'_> {
+        Api::new(&self.node.url, self.json)
     }
 
-    fn show<T: DeserializeOwned>(
-        &self,
-        answer: Result<Vec<u8>, Failure>,
-        text: impl FnOnce(&T) -> String,
-    ) -> ExitCode {
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(failure) => return self.show_failure(&failure),
-        };
-        match serde_json::from_slice::<T>(&answer) {
-            Ok(_) if self.json => output::result(&[answer.as_slice(), b"\n"].concat()),
-            Ok(answer) => output::result(text(&answer).as_bytes()),
-            Err(error) => output::failed(&format_args!(
-                "failed to parse the response from {}: {error}",
-                self.node.url
-            )),
+    /// Renders a deployment, and prints its warnings unless the JSON shows them.
+    fn deployed(&self, modules: &[Deployed], flags: DeployFlags) -> String {
+        if !self.json {
+            report::warn(modules);
         }
+        report::deployment(modules, flags.dry_run)
     }
-
-    fn show_failure(&self, failure: &Failure) -> ExitCode {
-        let url = &self.node.url;
-        let problem = refusal::problem(&failure.last).filter(|_| !self.json);
-        let explained = problem.and_then(|problem| {
-            let next = advice(problem["code"].as_str()?, url)?;
-            Some(format!("{}\nNext: {next}", report::problem(&problem)))
-        });
-        let code = match explained {
-            Some(text) => output::failed(&text),
-            None => refusal::show(&failure.last, refusal::Subject::Node(url), self.json),
-        };
-        if failure.may_have_applied {
-            settings::warn(
-                "the module version may be active despite the error; repeating the command is safe",
-            );
-        }
-        code
-    }
-}
-
-/// Advice on what to do about the module-related problem `code`. `None` for any other code.
-fn advice(code: &str, url: &str) -> Option<String> {
-    let list = format!("`phalanx modules list --url {url}`");
-    Some(match code {
-        "module-invalid" => "correct the module and deploy it again.".to_owned(),
-        "module-incompatible" => format!("{url}/problems/{code} explains the reasons."),
-        "unknown-module" => format!("{list} shows the modules and their latest versions."),
-        "outcome-unknown" => format!("{list} shows the active versions."),
-        "content-too-large" => {
-            "make the module or its imports smaller, or raise `modules.max_source_bytes` on every node.".to_owned()
-        }
-        _ => return None,
-    })
 }
 
 /// [`output::printable`] for text of several lines.

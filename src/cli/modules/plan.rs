@@ -1,7 +1,7 @@
 //! Renders what a deployment changes as lines of text.
 
 use phalanx_actors::format::effects::transactions;
-use phalanx_modules::plan::{DeploymentPlan, StateChangeKind, StateChanges};
+use phalanx_answers::modules::plan::{DeploymentPlan, StateChangeKind, StateChanges};
 
 use crate::cli::output::printable;
 
@@ -54,7 +54,7 @@ pub(super) fn state_lines(states: &StateChanges) -> Vec<String> {
             StateChangeKind::Removed => "is removed",
             StateChangeKind::Retyped => "changes its type",
             StateChangeKind::Added => "is added",
-            _ => "changes",
+            StateChangeKind::Changed => "changes",
         };
         let example = field.example.as_ref().map(|it| {
             let [before, after] =

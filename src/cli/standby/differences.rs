@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use phalanx_backup::switch::{Facts, NodeFacts, missing_settings};
+use phalanx_answers::standby::NodeFacts;
+use phalanx_backup::switch::{Facts, missing_settings};
 
 const MAX_CLOCK_SKEW_S: f64 = 5.0;
 

@@ -1,21 +1,20 @@
 //! `phalanx standby status|promote|forget`, and `phalanx cluster unseal`.
 
 mod differences;
-mod node;
 mod promote;
+mod retrying;
 mod status;
 mod wait;
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use phalanx_answers::standby::SwitchStatus;
 use phalanx_backup::is_point_name;
-use phalanx_backup::switch::SwitchStatus;
-use serde_json::json;
 
-use self::node::Node;
-use super::client::{NodeUrl, RequestError};
-use super::{output, refusal};
+use super::ask::Connection;
+use super::client::NodeUrl;
+use super::output;
 
 /// Exit code for a failing standby, and for a promotion that succeeded but left out some of the source's data.
 const EXIT_NEEDS_ATTENTION: u8 = 3;
@@ -35,7 +34,7 @@ pub(crate) struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Show a standby's state and lag; on a source cluster, list its standbys
-    Status(Target),
+    Status(Connection),
     /// Make the standby at --url serve in place of its source; safe to repeat
     Promote(promote::Promotion),
     /// Make the source at --url forget a standby that is gone for good, so that purges no longer wait for it
@@ -44,17 +43,8 @@ enum Command {
         /// standby status`
         name: String,
         #[command(flatten)]
-        target: Target,
+        connection: Connection,
     },
-}
-
-#[derive(Debug, Args)]
-struct Target {
-    #[arg(from_global)]
-    url: String,
-    /// Print the node's response as JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, Args)]
@@ -63,66 +53,47 @@ pub(super) struct Unseal {
     #[arg(long)]
     standby_lost: bool,
     #[command(flatten)]
-    target: Target,
+    connection: Connection,
 }
 
 impl Unseal {
     pub(super) fn run(&self) -> ExitCode {
-        let target = &self.target;
-        match Node::new(&target.url).unseal(self.standby_lost) {
-            Ok(found) => target.print(&found, "done: the cluster is unsealed\n", false),
-            Err(error) => target.refused(&target.url, &error),
-        }
+        let node = self.connection.node();
+        let query = if self.standby_lost {
+            "?standby_lost=true"
+        } else {
+            ""
+        };
+        let answer = node.post::<SwitchStatus>(&format!("/v1/cluster/unseal{query}"), "{}");
+        node.finish(answer.map(|it| it.report("done: the cluster is unsealed\n")))
     }
 }
 
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
         match self.command {
-            Command::Status(target) => target.show_status(),
+            Command::Status(connection) => show_status(&connection),
             Command::Promote(arguments) => arguments.run(),
-            Command::Forget { name, target } => target.forget(name.trim()),
+            Command::Forget { name, connection } => forget(&connection, name.trim()),
         }
     }
 }
 
-impl Target {
-    fn show_status(&self) -> ExitCode {
-        match Node::new(&self.url).status() {
-            Ok(found) => self.print(
-                &found,
-                &status::describe(&found),
-                status::is_failing(&found),
-            ),
-            Err(error) => self.refused(&self.url, &error),
-        }
-    }
+fn show_status(connection: &Connection) -> ExitCode {
+    let node = connection.node();
+    node.finish(node.get::<SwitchStatus>("/v1/standby").map(|found| {
+        let report = found.report(status::describe(&found));
+        report.exit_if(status::is_failing(&found), EXIT_NEEDS_ATTENTION)
+    }))
+}
 
-    fn forget(&self, name: &str) -> ExitCode {
-        if !is_point_name(name) {
-            return output::unusable(
-                &"a standby's name is 1 to 100 characters from A-Z a-z 0-9 . _ : - and starts with a letter or digit",
-            );
-        }
-        match Node::new(&self.url).forget(name) {
-            Ok(found) => self.print(&found, &format!("the standby {name} is forgotten\n"), false),
-            Err(error) => self.refused(&self.url, &error),
-        }
+fn forget(connection: &Connection, name: &str) -> ExitCode {
+    if !is_point_name(name) {
+        return output::unusable(
+            &"a standby's name is 1 to 100 characters from A-Z a-z 0-9 . _ : - and starts with a letter or digit",
+        );
     }
-
-    fn print(&self, status: &SwitchStatus, words: &str, needs_attention: bool) -> ExitCode {
-        let written = match self.json {
-            true => output::result(format!("{}\n", json!(status)).as_bytes()),
-            false => output::result(words.as_bytes()),
-        };
-        match needs_attention {
-            true => ExitCode::from(EXIT_NEEDS_ATTENTION),
-            false => written,
-        }
-    }
-
-    /// Prints the error of a request to `url`.
-    fn refused(&self, url: &str, error: &RequestError) -> ExitCode {
-        refusal::show(error, refusal::Subject::Node(url), self.json)
-    }
+    let node = connection.node();
+    let answer = node.delete::<SwitchStatus>(&format!("/v1/backup/standbys/{name}"));
+    node.finish(answer.map(|it| it.report(format!("the standby {name} is forgotten\n"))))
 }

@@ -9,13 +9,16 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args, ValueHint};
-use phalanx_backup::switch::{PromoteRequest, StandbyState, SwitchStatus, WAIVABLE};
+use phalanx_answers::standby::{PromoteRequest, StandbyState, SwitchStatus};
+use phalanx_backup::switch::WAIVABLE;
 use phalanx_base::util::duration;
+use serde_json::json;
 
-use super::node::Node;
-use super::{EXIT_NEEDS_ATTENTION, Target, differences, status, wait};
-use crate::cli::client::{RequestError, authorization_from};
-use crate::cli::{output, refusal};
+use super::retrying::Retrying;
+use super::{EXIT_NEEDS_ATTENTION, differences, status, wait};
+use crate::cli::ask::{Connection, Failure, Node, Report};
+use crate::cli::client::authorization_from;
+use crate::cli::output;
 
 /// If a dry run finishes within this time, the standby will have little left to copy once the source is sealed.
 const QUICK_DRY_RUN: Duration = Duration::from_secs(1);
@@ -49,7 +52,7 @@ pub(super) struct Promotion {
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse_argument)]
     timeout: Duration,
     #[command(flatten)]
-    target: Target,
+    target: Connection,
 }
 
 /// These methods print their errors before returning them.
@@ -60,20 +63,23 @@ impl Promotion {
             Err(code) => return code,
         };
         let mut words = status::describe_promotion(&done, is_repeat);
-        if self.wait {
-            match wait::secure(&self.target.url, done.timeline) {
-                Ok(steps) => words += &steps,
-                Err(error) => {
-                    let _printed = self.target.print(&done, &words, true);
-                    let _same_code = output::failed(&format_args!(
-                        "the standby is promoted, but has no backup point yet: {error}\n\
-                         Next: check `phalanx backup status`, and repeat this command."
-                    ));
-                    return ExitCode::from(EXIT_NEEDS_ATTENTION);
-                }
-            }
+        let node = self.target.node();
+        let secured = self.wait.then(|| wait::secure(node, done.timeline));
+        if let Some(Ok(steps)) = &secured {
+            words += steps;
         }
-        self.target.print(&done, &words, !done.left_out.is_empty())
+        let report = Report::new(words, json!(done).to_string());
+        let code = node.finish(Ok(
+            report.exit_if(!done.left_out.is_empty(), EXIT_NEEDS_ATTENTION)
+        ));
+        let Some(Err(error)) = secured else {
+            return code;
+        };
+        output::message(&format_args!(
+            "the standby is promoted, but has no backup point yet: {error}\n\
+             Next: check `phalanx backup status`, and repeat this command."
+        ));
+        ExitCode::from(EXIT_NEEDS_ATTENTION)
     }
 
     /// Returns the final status, and whether the standby was already promoted.
@@ -81,7 +87,7 @@ impl Promotion {
         let token = self.source_token_file.as_deref();
         let token = token.map_or(Ok(None), authorization_from);
         let token = token.map_err(|error| output::unusable(&error))?;
-        let standby = Node::with_retries(&self.target.url, None, self.timeout);
+        let standby = Retrying::new(&self.target.url, None, self.timeout);
         if self.wait {
             standby.expect_start();
         }
@@ -92,7 +98,7 @@ impl Promotion {
             return Ok((found, true));
         }
         if let Some(url) = self.source.as_ref().filter(|_| !is_promoted) {
-            let source = Node::with_retries(url, token, self.timeout);
+            let source = Retrying::new(url, token, self.timeout);
             return Ok((self.switch(&source, &standby, found, started)?, false));
         }
         // A cluster that was promoted in another way refuses this, and says why.
@@ -109,8 +115,8 @@ impl Promotion {
 
     fn switch(
         &self,
-        source: &Node<'_>,
-        standby: &Node<'_>,
+        source: &Retrying<'_>,
+        standby: &Retrying<'_>,
         mut found: SwitchStatus,
         started: Instant,
     ) -> Result<SwitchStatus, ExitCode> {
@@ -155,8 +161,8 @@ impl Promotion {
     /// little should be left to copy by then. Updates `found`, the standby's status.
     fn catch_up(
         &self,
-        source: &Node<'_>,
-        standby: &Node<'_>,
+        source: &Retrying<'_>,
+        standby: &Retrying<'_>,
         found: &mut SwitchStatus,
     ) -> Result<(), ExitCode> {
         for _ in 0..MAX_DRY_RUNS {
@@ -170,7 +176,11 @@ impl Promotion {
         Ok(())
     }
 
-    fn dry_run(&self, standby: &Node<'_>, positions: Vec<u64>) -> Result<SwitchStatus, ExitCode> {
+    fn dry_run(
+        &self,
+        standby: &Retrying<'_>,
+        positions: Vec<u64>,
+    ) -> Result<SwitchStatus, ExitCode> {
         let request = PromoteRequest {
             dry_run: true,
             positions,
@@ -183,14 +193,16 @@ impl Promotion {
         self.checked(standby, answer)
     }
 
-    fn checked<T>(&self, asked: &Node<'_>, answer: Result<T, RequestError>) -> Result<T, ExitCode> {
+    fn checked<T>(&self, asked: &Retrying<'_>, answer: Result<T, Failure>) -> Result<T, ExitCode> {
         answer.map_err(|error| self.refused(asked, &error))
     }
 
-    fn refused(&self, asked: &Node<'_>, error: &RequestError) -> ExitCode {
+    fn refused(&self, asked: &Retrying<'_>, error: &Failure) -> ExitCode {
         let url = asked.url();
-        let problem = refusal::problem(error).unwrap_or_default();
-        if matches!(problem["status"].as_u64(), Some(401 | 403)) {
+        if error
+            .problem()
+            .is_some_and(|it| matches!(it.status, 401 | 403))
+        {
             let (cluster, flag) = match url == self.target.url {
                 true => ("standby", "--token-file"),
                 false => ("source", "--source-token-file"),
@@ -199,17 +211,19 @@ impl Promotion {
                 "the {cluster} at {url} denied access; give its token with {flag}"
             ));
         }
-        self.target.refused(url, error)
+        Node::new(url, self.target.json).fail(error)
     }
 
     /// Reports a failure during or after sealing the source, and tells the user how to finish or cancel the switch.
-    fn interrupted(&self, source: &Node<'_>, asked: &Node<'_>, error: &RequestError) -> ExitCode {
+    fn interrupted(
+        &self,
+        source: &Retrying<'_>,
+        asked: &Retrying<'_>,
+        error: &Failure,
+    ) -> ExitCode {
         let code = self.refused(asked, error);
-        let problem = refusal::problem(error).unwrap_or_default();
-        if matches!(
-            problem["rejection"].as_str(),
-            Some("unsealed" | "has-successor")
-        ) {
+        let problem = error.problem().unwrap_or_default();
+        if matches!(problem.rejection.as_str(), "unsealed" | "has-successor") {
             return code;
         }
         output::failed(&format_args!(

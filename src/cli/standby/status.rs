@@ -1,9 +1,9 @@
 //! Renders the answer of `GET /v1/standby` as text.
 
-use phalanx_backup::switch::{FindingKind, Registered, StandbyState, SwitchFinding, SwitchStatus};
+use phalanx_answers::standby::{Registered, StandbyState, SwitchFinding, SwitchStatus};
 
 use crate::cli::output::printable;
-use crate::cli::table::table;
+use crate::cli::table::{table, variant_name};
 
 /// A standby counts as failing if it has not reported for longer than this. The source's metrics
 /// use the same limit.
@@ -27,7 +27,7 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
         StandbyState::Promoted => format!("promoted: timeline {}\n", status.timeline),
         state => format!(
             "{}: timeline {}, source timeline {}, lag {}\n",
-            name(state),
+            variant_name(state),
             status.timeline,
             status
                 .source_timeline
@@ -110,7 +110,7 @@ fn row(standby: &Registered) -> Vec<String> {
     vec![
         standby.name.clone(),
         standby.timeline.to_string(),
-        name(standby.state).to_owned(),
+        variant_name(standby.state),
         seconds(standby.lag_seconds),
         seconds(Some(standby.silent_seconds)),
         standby.cause.clone().unwrap_or_default(),
@@ -119,10 +119,7 @@ fn row(standby: &Registered) -> Vec<String> {
 
 pub(super) fn findings(prefix: &str, findings: &[SwitchFinding]) -> String {
     let line = |it: &SwitchFinding| {
-        let kind = match it.kind {
-            FindingKind::Objection => "objection",
-            FindingKind::Difference => "difference",
-        };
+        let kind = variant_name(it.kind);
         let text = format!("{prefix}{kind} `{}`: {}", it.code, it.detail);
         format!("{}\n", printable(&text))
     };
@@ -136,14 +133,4 @@ pub(super) fn lines(label: &str, items: &[String]) -> String {
 
 fn seconds(value: Option<f64>) -> String {
     value.map_or("unknown".to_owned(), |value| format!("{value:.1} s"))
-}
-
-fn name(state: StandbyState) -> &'static str {
-    match state {
-        StandbyState::Off => "off",
-        StandbyState::Copying => "copying",
-        StandbyState::Following => "following",
-        StandbyState::Failing => "failing",
-        StandbyState::Promoted => "promoted",
-    }
 }

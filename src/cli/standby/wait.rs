@@ -2,32 +2,31 @@
 
 use std::time::{Duration, Instant};
 
-use phalanx_backup::switch::{FindingKind, PromoteRequest, StandbyState, SwitchStatus};
+use phalanx_answers::standby::{FindingKind, PromoteRequest, StandbyState, SwitchStatus};
 
-use super::node::Node;
+use super::retrying::Retrying;
+use crate::cli::ask::{Failure, Node};
 use crate::cli::backup::create_point;
-use crate::cli::client::RequestError;
 use crate::cli::output::printable;
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
-use crate::cli::refusal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Repeats a dry run until the standby is ready. Gives up at an objection, or after `timeout`, which does not count the
 /// first copy.
 pub(super) fn until_ready(
-    standby: &Node<'_>,
+    standby: &Retrying<'_>,
     request: &PromoteRequest,
     timeout: Duration,
-) -> Result<SwitchStatus, RequestError> {
+) -> Result<SwitchStatus, Failure> {
     let (mut line, mut since) = (
         ProgressLine::new(WithoutTerminal::EachChange),
         Instant::now(),
     );
     let answer = loop {
         let answer = standby.promote(request);
-        let problem = answer.as_ref().err().and_then(refusal::problem);
-        let Some(problem) = problem.filter(|it| it["rejection"] == "standby-not-ready") else {
+        let problem = answer.as_ref().err().and_then(Failure::problem);
+        let Some(problem) = problem.filter(|it| it.rejection == "standby-not-ready") else {
             break answer;
         };
         let status = standby.status().ok();
@@ -38,7 +37,7 @@ pub(super) fn until_ready(
         {
             break answer;
         }
-        line.show(&printable(problem["detail"].as_str().unwrap_or_default()));
+        line.show(&printable(&problem.detail));
         std::thread::sleep(POLL_INTERVAL);
     };
     line.erase();
@@ -46,13 +45,13 @@ pub(super) fn until_ready(
 }
 
 /// Makes the first restore point of a promoted standby, and returns the steps that retire the old cluster.
-pub(super) fn secure(url: &str, timeline: u64) -> Result<String, RequestError> {
+pub(super) fn secure(node: Node<'_>, timeline: u64) -> Result<String, Failure> {
     let name = format!("promoted-{timeline}");
-    if let Err(error) = create_point(url, &name) {
-        match refusal::problem(&error).unwrap_or_default()["rejection"].as_str() {
+    if let Err(error) = create_point(node, &name) {
+        match error.problem().unwrap_or_default().rejection.as_str() {
             // An earlier run has made it.
-            Some("name-taken") => {}
-            Some("backup-off") => {
+            "name-taken" => {}
+            "backup-off" => {
                 return Ok(
                     "This cluster has no backup. Set backup.url before you delete the old one.\n"
                         .to_owned(),

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use phalanx_answers::backup::Lag;
 use phalanx_base::util::aligned_interval::AlignedInterval;
 
 use super::leaders::{CALL_TIMEOUT, CONCURRENT_CALLS, StatusRequest};
 use super::slot::Slot;
 use super::worker::Worker;
 use crate::shipper::BYTES_TOTAL;
-use crate::status::Lag;
 
 /// Failed attempts to copy, check or purge a shard.
 pub(super) const ERRORS_TOTAL: &str = "phalanx_backup_errors_total";

@@ -5,12 +5,11 @@ use std::time::Duration;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
+use phalanx_answers::backup::ShardStatus;
 use phalanx_cluster::routing::Router;
 use phalanx_cluster::routing::calls::{Json, Reply, ServiceCall};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::status::ShardStatus;
 
 pub(super) const CONCURRENT_CALLS: usize = 32;
 /// Timeout of background calls.

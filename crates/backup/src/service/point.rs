@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
+use phalanx_answers::backup::ShardStatus;
 use phalanx_base::util::Backoff;
 use tokio::time::Instant;
 
@@ -16,7 +17,6 @@ use super::sharing;
 use super::worker::Worker;
 use crate::error::BackupError;
 use crate::objects::{self, Point};
-use crate::status::ShardStatus;
 
 /// Why creating a restore point failed.
 #[derive(Debug, thiserror::Error)]

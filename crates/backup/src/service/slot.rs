@@ -7,12 +7,11 @@ use std::time::Duration;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, JournalError};
+use phalanx_answers::backup::{Lag, ShardStatus};
 use phalanx_base::timeline;
 use phalanx_cluster::routing::Router;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-
-use crate::status::{Lag, ShardStatus};
 
 /// How long a status request waits for a check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,13 +8,13 @@ use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use phalanx_actors::format::phase::Phase;
 use phalanx_actors::names::ShardId;
+use phalanx_answers::standby::{PromoteRequest, StandbyState, SwitchFinding};
 use phalanx_cluster::routing::Router;
 use phalanx_cluster::routing::calls::{Json, Reply, ServiceCall};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::api::{PromoteRequest, Refusal};
-use crate::standbys::{StandbyState, SwitchFinding};
+use super::error::Refusal;
 
 /// How long a background task waits for a shard to change its phase.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);

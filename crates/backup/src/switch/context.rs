@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::format::phase::{Origin, Phase};
 use phalanx_actors::request::Failure;
+use phalanx_answers::standby::{PromoteRequest, SwitchFinding};
 use phalanx_base::settings::StandbySettings;
 use phalanx_base::timeline::Timeline;
 use phalanx_cluster::routing::Router;
@@ -14,13 +15,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Host;
-use super::api::{PromoteRequest, Refusal, not_ready};
 use super::calls::Summary;
 use super::differences;
+use super::error::{Refusal, not_ready};
 use super::lag::Lag;
 use super::objections::Objection;
 use crate::follower::Copied;
-use crate::standbys::{SourceFolder, Successor, SwitchFinding};
+use crate::standbys::{SourceFolder, Successor};
 use crate::store::Store;
 
 /// How often tasks poll shard 0's leadership and each other's progress.

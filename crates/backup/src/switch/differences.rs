@@ -2,10 +2,11 @@
 //! its backup.
 
 use phalanx_actors::format::phase::Origin;
+use phalanx_answers::standby::{FindingKind, SwitchFinding};
 
 use super::context::Context;
 use crate::error::BackupError;
-use crate::standbys::{Facts, FindingKind, SwitchFinding};
+use crate::standbys::Facts;
 
 /// The most names in one finding.
 const MAX_NAMES: usize = 10;

@@ -1,9 +1,7 @@
 //! The metrics of a standby and of its source.
 
+use phalanx_answers::standby::{Registered, StandbyState};
 use phalanx_base::timeline::Mode;
-
-use super::api::Registered;
-use crate::standbys::StandbyState;
 
 /// 1 while this node's cluster is a standby. Exported only by clusters that have a backup or are a standby.
 const STANDBY: &str = "phalanx_standby";

@@ -8,12 +8,12 @@
 //!
 //! Invariant: when an unseal and promotions race for seal N, only the creator of `switches/N` proceeds.
 
-mod api;
 mod blockers;
 mod calls;
 mod context;
 mod differences;
 mod driver;
+mod error;
 mod gauges;
 mod lag;
 mod monitor;
@@ -37,6 +37,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_answers::standby::{NodeFacts, PromoteRequest, Seal, SealRequest, SwitchStatus};
 use phalanx_base::settings::Settings;
 use phalanx_base::timeline::{Mode, STANDBY_GAP};
 use phalanx_base::util::aligned_interval::AlignedInterval;
@@ -48,13 +49,11 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-pub use self::api::{
-    NodeFacts, PromoteRequest, Registered, Seal, SealRequest, SwitchError, SwitchStatus,
-};
-use self::api::{Refusal, not_ready};
 use self::calls::{Call, MemberCall, Summary, left, push_role, source_of, tell_members};
 use self::context::{Context, IDLE_INTERVAL};
 pub use self::differences::{BOUNDARIES, missing_settings};
+pub use self::error::SwitchError;
+use self::error::{Refusal, not_ready};
 use self::lag::seconds_since;
 use self::monitor::MonitorError;
 pub use self::objections::WAIVABLE;
@@ -65,7 +64,7 @@ use self::role::RoleCache;
 pub use self::role::load_role;
 use self::source::Source;
 use crate::service::Backup;
-pub use crate::standbys::{Facts, FindingKind, StandbyState, SwitchFinding};
+pub use crate::standbys::Facts;
 use crate::store::Store;
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);

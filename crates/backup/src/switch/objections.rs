@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, try_join4};
 use phalanx_actors::format::phase::Origin;
+use phalanx_answers::standby::{FindingKind, SwitchFinding};
 use tokio::time::{sleep, timeout};
 
 use super::context::Context;
@@ -12,7 +13,7 @@ use super::lag::Heartbeats;
 use crate::error::BackupError;
 use crate::follower::{FollowError, Follower};
 use crate::manifest::Manifest;
-use crate::standbys::{CurrentSeal, FindingKind, SourceFolder, Standby, SwitchFinding};
+use crate::standbys::{CurrentSeal, SourceFolder, Standby};
 
 /// The codes of the objections that a promotion after a lost source can waive.
 pub const WAIVABLE: [&str; 5] = [

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use phalanx_actors::format::phase::{Phase, PhaseChange};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
+use phalanx_answers::standby::{Registered, Seal, SealRequest, StandbyState};
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::log_throttle::LogThrottle;
@@ -19,8 +20,8 @@ use phalanx_cluster::phase::{self, ShardPhase};
 use phalanx_cluster::routing::Router;
 use tokio::time::{Instant, timeout};
 
-use super::api::{Refusal, Registered, Seal, SealRequest, SwitchError};
 use super::calls::{CHANGE_TIMEOUT, for_shards, left, may_a_peer_serve, push_role};
+use super::error::{Refusal, SwitchError};
 use super::lag::seconds_since;
 use super::retirement::{due_change, is_retired, next_seal, seal_of};
 use super::succession::MAX_ANNOUNCE_PAUSE;
@@ -28,7 +29,7 @@ use super::{Host, TICK_INTERVAL, gauges};
 use crate::catalog::is_point_name;
 use crate::error::BackupError;
 use crate::service::Backup;
-use crate::standbys::{CurrentSeal, Pulse, SourceFolder, Standby, StandbyState};
+use crate::standbys::{CurrentSeal, Pulse, SourceFolder, Standby};
 use crate::store::url_mark::UrlMark;
 
 /// The store is read every `backup.interval_s`, but at least this often. Each read is followed by a pulse, for which a

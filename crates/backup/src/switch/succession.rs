@@ -7,19 +7,20 @@
 use std::time::Duration;
 
 use phalanx_actors::format::phase::{Origin, Promotion};
+use phalanx_answers::standby::StandbyState;
 use phalanx_base::util::Backoff;
 use phalanx_base::util::failpoints::crash_point;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::TICK_INTERVAL;
-use super::api::Refusal;
 use super::calls::FIRST_COPY;
 use super::context::{Context, Goal};
+use super::error::Refusal;
 use super::monitor::MonitorError;
 use super::objections::{self, Inspection, Objection, WAIVABLE};
 use crate::error::BackupError;
 use crate::follower::{Copied, FollowError, Follower};
-use crate::standbys::{CurrentSeal, Report, StandbyState, Successor};
+use crate::standbys::{CurrentSeal, Report, Successor};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest pause between a successor's attempts to name itself in its source's store.

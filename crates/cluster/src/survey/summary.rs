@@ -13,6 +13,18 @@ use serde::{Deserialize, Serialize};
 const RECENT_HOURS: usize = 24;
 const HOUR_US: i64 = 3_600_000_000;
 
+/// One page of `GET /v1/cluster/survey`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct SurveyPage {
+    /// What this page has read.
+    pub summary: TypeSummary,
+    /// The named transactions of the active code, whether or not they have run.
+    pub deployed: Vec<String>,
+    /// Null on the last page.
+    pub next_cursor: Option<String>,
+}
+
 /// Summarizes the transactions and events in a part of the log, by aggregate type.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

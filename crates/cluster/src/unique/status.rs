@@ -1,47 +1,14 @@
 //! Reports the backfill progress and duplicates of unique values.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use phalanx_answers::modules::{Duplicate, UniqueStatus};
 
 use super::Call;
 use super::progress::{self, Coverage, Progress};
 use crate::routing::Router;
-
-/// The unique values of one aggregate type.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct UniqueStatus {
-    /// The type.
-    pub aggregate_type: String,
-    /// Whether commands may introduce new unique values. While this is false, such commands get a 503 response.
-    pub takes_values: bool,
-    /// The shards that have not finished indexing the unique values of their existing aggregates.
-    pub unfinished_shards: Vec<ShardId>,
-    /// The number of existing aggregates whose unique values have been checked so far.
-    pub checked: u64,
-    /// The aggregates that share a value.
-    pub duplicates: BTreeSet<Duplicate>,
-    /// The ids of aggregates that are quarantined, or whose unique values cannot be computed.
-    pub unreadable: BTreeSet<String>,
-    /// Whether `duplicates` and `unreadable` are incomplete. More entries appear as the listed ones are fixed.
-    pub has_more: bool,
-}
-
-/// Two aggregates with the same value.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct Duplicate {
-    /// The name of the function that computes the unique value.
-    pub unique: String,
-    /// The ids of the two aggregates.
-    pub ids: [String; 2],
-}
 
 /// Returns the status of each aggregate type that has unique values.
 pub async fn status(router: &Router, within: Duration) -> Result<Vec<UniqueStatus>, Failure> {

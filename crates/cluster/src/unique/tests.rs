@@ -5,12 +5,13 @@ use phalanx_actors::format::codec;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::testkit::given;
+use phalanx_answers::modules::{Duplicate, UniqueStatus};
 use serde::Serialize;
 use serde_json::json;
 
+use super::Call;
 use super::claims::Holding;
 use super::progress::{self, Finding, Pass, PassChange, PassLog, Passes};
-use super::{Call, Duplicate, UniqueStatus};
 use crate::routing::calls::{Reply, ServiceCall as _};
 
 /// The bytes of [`pass`] for version 3.

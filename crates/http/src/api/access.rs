@@ -28,6 +28,7 @@ use futures_util::stream::poll_fn;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, VARY};
 use http::{HeaderMap, HeaderValue, Method, Response, request};
 use percent_encoding::percent_decode_str;
+use phalanx_answers::access::{UnboundPermission, WhoAmI};
 use serde_json::json;
 
 pub(crate) use self::commands::{may_send, require_body, require_converted, require_transaction};
@@ -47,26 +48,12 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, Reply, rendered};
 use crate::routes::Rules;
-use crate::routes::operation::{Tag, array, nullable_string, object, query, string};
+use crate::routes::operation::{Tag, query};
 use crate::routes::{NodeRole, Permission};
 
 const INVALID_TOKEN: &str = r#"Bearer realm="phalanx", error="invalid_token""#;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let unbound = json!({"permission": string(), "reason": string()});
-    let mut unbound = array(object(&["permission", "reason"], unbound));
-    unbound["description"] = "The permissions that have no effect for this caller.".into();
-    let fields = json!({
-        "principal": nullable_string(),
-        "roles": array(string()),
-        "permissions": array(string()),
-        "claims": {
-            "type": "object",
-            "additionalProperties": array(string()),
-            "description": "The values that replace `{claim:NAME}` in the caller's permissions.",
-        },
-        "unbound": unbound,
-    });
     let permissions =
         "Also list the permissions of the caller's roles. Without `[auth]`, the only entry is `*`.";
     vec![
@@ -82,7 +69,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 permissions,
                 json!({"type": "boolean"}),
             )])
-            .reply_schema(200, "The caller.", object(&["principal", "roles"], fields))
+            .reply::<WhoAmI>(200, "The caller.")
             .problems(&[400, 503]),
     ]
 }
@@ -480,27 +467,26 @@ async fn whoami(State(app): AppState, parts: request::Parts) -> Answered {
             return Err(Box::new(Problem::query("permissions", detail)));
         }
     };
-    let roles = caller(&parts).map(|caller| caller.role_names());
-    let principal = app.callers.principal(&parts)?;
-    let mut answer = json!({"principal": principal, "roles": roles.unwrap_or_default()});
-    if lists_permissions {
-        answer["permissions"] = match caller(&parts) {
-            Some(caller) => json!(caller.permissions()),
-            None => json!(["*"]),
-        };
-    }
-    if let Some(caller) = caller(&parts).filter(|_| lists_permissions) {
-        let caller = claims::confirm_all(&app, caller).await;
-        claims::require_all(&caller)?;
-        if !caller.claims().is_empty() {
-            answer["claims"] = json!(caller.claims());
-        }
-        let unbound: Vec<_> = caller
-            .unbound()
-            .map(|(permission, reason)| json!({"permission": permission, "reason": reason}))
-            .collect();
-        if !unbound.is_empty() {
-            answer["unbound"] = unbound.into();
+    let roles = caller(&parts).into_iter().flat_map(|it| it.role_names());
+    let mut answer = WhoAmI {
+        principal: app.callers.principal(&parts)?,
+        roles: roles.map(str::to_owned).collect(),
+        ..WhoAmI::default()
+    };
+    match caller(&parts) {
+        _ if !lists_permissions => {}
+        None => answer.permissions = Some(vec!["*".to_owned()]),
+        Some(caller) => {
+            answer.permissions = Some(caller.permissions());
+            let caller = claims::confirm_all(&app, caller).await;
+            claims::require_all(&caller)?;
+            answer.claims.clone_from(caller.claims());
+            for (permission, reason) in caller.unbound() {
+                let permission = permission.to_owned();
+                answer
+                    .unbound
+                    .push(UnboundPermission { permission, reason });
+            }
         }
     }
     rendered(&answer)

@@ -8,10 +8,11 @@ use phalanx_actors::replay::ports::Feed as _;
 use phalanx_actors::replay::refresh::{SHORT_STREAM_EVENTS, count_state_difference};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_answers::modules::check::Report;
 use phalanx_journal::Journal;
 
 use super::pace::paced;
-use super::progress::{Progress, Report};
+use super::progress::Progress;
 use super::{BACKOFF, PendingCheck};
 use crate::Modules;
 use crate::comparison::Comparison;

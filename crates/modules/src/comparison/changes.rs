@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
+use phalanx_answers::modules::plan::{
+    StateChangeExample, StateChangeKind, StateChanges, StateFieldChange,
+};
 use serde_json::Value;
 
 use super::Identifiers;
-use crate::plan::{StateChangeExample, StateChangeKind, StateChanges, StateFieldChange};
 
 const MAX_VALUE_CHARACTERS: usize = 80;
 /// Limits the recorded field paths, because a recursive state can have any number of them.

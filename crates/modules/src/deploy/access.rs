@@ -6,13 +6,13 @@ use std::sync::Arc;
 use phalanx_actors::modules::contracts::listings::{Listing, Resource};
 use phalanx_actors::modules::contracts::{Kind, Part};
 use phalanx_actors::modules::manifest::Manifest;
+use phalanx_answers::modules::ReasonCode;
 use phalanx_base::claim_source::ClaimSource;
 use phalanx_base::settings::Settings;
 
 use super::Deployment;
 use super::checks::refuse;
 use crate::Modules;
-use crate::compatibility::ReasonCode;
 use crate::error::DeployError;
 use crate::loader::Installed;
 

@@ -8,9 +8,9 @@ pub(crate) mod next;
 
 use phalanx_actors::modules::contracts::{Contracts, Item, Kind, Part};
 use phalanx_actors::modules::manifest::Manifest;
+use phalanx_answers::modules::{Reason, ReasonCode};
 
 use crate::Modules;
-use crate::compatibility::{Reason, ReasonCode};
 use crate::loader::Installed;
 use crate::schemas::fit::fits;
 

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use phalanx_actors::modules::ScriptError;
 use phalanx_actors::modules::manifest::{Manifest, Pins};
+use phalanx_answers::modules::ReasonCode;
 use phalanx_base::util::blocking;
 use serde_json::Value;
 
 use crate::Modules;
-use crate::compatibility::ReasonCode;
 use crate::error::{DeployError, LoadError, not_ready};
 use crate::loader::{Installed, NewVersion};
 use crate::search::{Query, Search, Wanted};

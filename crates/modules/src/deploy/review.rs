@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_actors::modules::manifest::AggregateManifest;
+use phalanx_answers::modules::plan::{AffectedModule, DeploymentPlan, PlannedRebuild};
+use phalanx_answers::modules::{Reason, ReasonCode};
 use serde_json::Value;
 
 use super::Deployment;
 use crate::comparison::{Changes, Identifiers};
-use crate::compatibility::{ACCEPT_LOSS, Reason, ReasonCode};
+use crate::compatibility::ACCEPT_LOSS;
 use crate::index::Index;
 use crate::loader::Installed;
-use crate::plan::{AffectedModule, DeploymentPlan, PlannedRebuild};
 use crate::sample::{EventCount, Survey, undeclared_change};
 use crate::schemas::fields;
 

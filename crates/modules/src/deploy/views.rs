@@ -6,8 +6,8 @@
 use phalanx_actors::modules::Revision;
 use phalanx_actors::modules::contracts::{Kind, Part};
 use phalanx_actors::modules::manifest::{LinkManifest, Manifest, ViewManifest};
+use phalanx_answers::modules::{Reason, ReasonCode};
 
-use crate::compatibility::{Reason, ReasonCode};
 use crate::error::DeployError;
 use crate::loader::Installed;
 

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use phalanx_answers::modules::plan::{PendingCommands, StateChanges};
+use phalanx_answers::modules::{Reason, ReasonCode};
 use serde::{Deserialize, Serialize};
 
 use super::presentation::Exposures;
 use super::unique::{SampledValues, VanishedValues};
-use crate::compatibility::{Reason, ReasonCode};
-use crate::plan::{PendingCommands, StateChanges};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Findings {

@@ -10,9 +10,9 @@ use phalanx_actors::modules::contracts::{Kind, Part};
 use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_answers::modules::ReasonCode;
 
 use super::Sampler;
-use crate::compatibility::ReasonCode;
 
 /// The newest events of this many sampled streams per type are searched.
 const MAX_STREAMS: usize = 256;

@@ -11,14 +11,15 @@ use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_answers::modules::ReasonCode;
+use phalanx_answers::modules::plan::PendingCommands;
 use phalanx_cluster::effects::schedule::{self, Schedule};
 use phalanx_journal::EffectRange;
 use serde_json::Value;
 
 use super::{MAX_OVERRUN, Sampler};
-use crate::compatibility::{self, ReasonCode};
+use crate::compatibility;
 use crate::error::not_ready;
-use crate::plan::PendingCommands;
 use crate::schemas::{self, fields};
 
 /// The maximum warnings per shard.

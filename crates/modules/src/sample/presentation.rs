@@ -12,12 +12,12 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::presentation::Identity;
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Failure;
+use phalanx_answers::modules::ReasonCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Sampler;
 use crate::comparison::Identifiers;
-use crate::compatibility::ReasonCode;
 use crate::deadline::Deadline;
 use crate::error::not_ready;
 use crate::loader::Installed;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use phalanx_actors::modules::manifest::{AggregateManifest, UniqueManifest};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::runtime::unique::UniqueValue;
+use phalanx_answers::modules::ReasonCode;
 use serde::{Deserialize, Serialize};
 
 use super::Survey;
-use crate::compatibility::ReasonCode;
 use crate::loader::Installed;
 
 /// The maximum number of unique values that a shard reports per aggregate type.

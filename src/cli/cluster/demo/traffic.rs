@@ -3,13 +3,15 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use http::Method;
 use rand::seq::IndexedRandom as _;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::stories::{self, Step, Story};
-use crate::cli::client::{RequestError, post, post_with, put, put_with};
+use crate::cli::ask::{Answer, Failure, Node};
 use crate::cli::cluster::REQUEST_TIMEOUT;
 
 /// The header that names the caller, so that an aggregate's history shows who sent each command.
@@ -54,11 +56,11 @@ pub(super) struct Traffic {
 
 impl Traffic {
     /// Creates the subscriptions and stores the initial data.
-    pub(super) fn seed(url: &str) -> Result<Self, RequestError> {
+    pub(super) fn seed(url: &str) -> Result<Self, Failure> {
         for (name, publication) in SUBSCRIPTIONS {
             let path = format!("/v1/subscriptions/{name}");
-            let body = json!({"publication": publication, "start": "start"}).to_string();
-            retry(|| put(url, &path, &body, REQUEST_TIMEOUT))?;
+            let body = json!({"publication": publication, "start": "start"});
+            retry(|| node(url).put(&path, &body))?;
         }
         for step in stories::initial() {
             let key = Uuid::new_v4().to_string();
@@ -102,8 +104,7 @@ impl Traffic {
     /// fails. An unacknowledged batch is delivered again later.
     fn consume(&mut self, url: &str, name: &str) -> Option<()> {
         let path = format!("/v1/subscriptions/{name}/pull?lease=5s");
-        let batch = post(url, &path, "", REQUEST_TIMEOUT).ok()?;
-        let Batch { events, ack_token } = serde_json::from_slice(&batch).ok()?;
+        let Batch { events, ack_token } = node(url).post(&path, "").ok()?.value;
         let refused: Vec<String> = events
             .into_iter()
             .filter(|message| message.data["amount_cents"].as_i64() >= Some(REFUSED_FROM_CENTS))
@@ -111,9 +112,9 @@ impl Traffic {
             .filter(|id| !self.refused.contains(id))
             .take(1)
             .collect();
-        let ack = json!({"ack_token": ack_token?, "refused": refused}).to_string();
+        let ack = json!({"ack_token": ack_token?, "refused": refused});
         let path = format!("/v1/subscriptions/{name}/ack");
-        post(url, &path, &ack, REQUEST_TIMEOUT).ok()?;
+        node(url).send(Method::POST, &path, Some(&ack)).ok()?;
         self.refused.extend(refused);
         if self.refused.len() > MAX_REFUSED {
             self.refused.pop_front();
@@ -123,22 +124,35 @@ impl Traffic {
 }
 
 /// Deploys the sample module.
-pub(super) fn deploy(url: &str) -> Result<(), RequestError> {
-    let (path, headers) = ("/v1/modules/seats", [("content-type", "text/javascript")]);
-    retry(|| put_with(url, path, &headers, stories::MODULE, SEED_TIMEOUT))
+pub(super) fn deploy(url: &str) -> Result<(), Failure> {
+    let node = Node {
+        headers: &[("content-type", "text/javascript")],
+        ..Node::new(url, false)
+    };
+    retry(|| node.put("/v1/modules/seats", stories::MODULE))
 }
 
-fn send(url: &str, step: &Step, key: &str) -> Result<Vec<u8>, RequestError> {
+fn node(url: &str) -> Node<'_> {
+    Node {
+        timeout: REQUEST_TIMEOUT,
+        ..Node::new(url, false)
+    }
+}
+
+fn send(url: &str, step: &Step, key: &str) -> Result<Answer<IgnoredAny>, Failure> {
     let occurred_at = step.occurred_at.map(|time| format!("{time:.0}"));
     let mut headers = vec![("Idempotency-Key", key), (PRINCIPAL_HEADER, step.principal)];
     if let Some(time) = &occurred_at {
         headers.push(("Phalanx-Occurred-At", time.as_str()));
     }
-    let body = step.body.to_string();
-    post_with(url, &step.path, &headers, &body, REQUEST_TIMEOUT)
+    let node = Node {
+        headers: &headers,
+        ..node(url)
+    };
+    node.post(&step.path, &step.body)
 }
 
-fn retry(request: impl Fn() -> Result<Vec<u8>, RequestError>) -> Result<(), RequestError> {
+fn retry(request: impl Fn() -> Result<Answer<IgnoredAny>, Failure>) -> Result<(), Failure> {
     let started = Instant::now();
     while let Err(error) = request() {
         if started.elapsed() > SEED_TIMEOUT {

@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use phalanx_modules::ModuleContract;
+
 use super::say;
 use crate::cli::modules::bundle::ModuleSource;
-use crate::cli::modules::contract::{Contract, HEADER};
+use crate::cli::modules::contract::{self, HEADER};
 use crate::cli::output;
 
 #[derive(Debug, Default)]
 pub(super) struct ContractFiles {
     /// For each module, the source that was last read, and its contract.
-    known: BTreeMap<String, (String, Contract)>,
+    known: BTreeMap<String, (String, ModuleContract)>,
 }
 
 impl ContractFiles {
@@ -35,17 +37,17 @@ impl ContractFiles {
         if beside.exists() || (targets.is_empty() && !contract.exports.is_empty()) {
             targets.insert(beside);
         }
-        let (text, mut has_changed) = (contract.typescript(), false);
+        let (text, mut has_changed) = (contract::typescript(contract), false);
         for target in targets {
             has_changed |= write(&target, &text);
         }
         has_changed
     }
 
-    fn contract(&mut self, module: &ModuleSource) -> Option<&Contract> {
+    fn contract(&mut self, module: &ModuleSource) -> Option<&ModuleContract> {
         let known = self.known.get(&module.name);
         if known.is_none_or(|(text, _)| *text != module.text) {
-            let contract = Contract::of_source(module).ok()?;
+            let contract = contract::of_source(module).ok()?;
             (self.known).insert(module.name.clone(), (module.text.clone(), contract));
         }
         self.known.get(&module.name).map(|(_, contract)| contract)

@@ -8,10 +8,11 @@ use super::client_types::ClientTypes;
 use super::contracts::ContractFiles;
 use super::say;
 use super::watch::Watch;
-use crate::cli::modules::api::{Api, DeployFlags, Failure};
+use crate::cli::ask::Failure;
+use crate::cli::modules::api::{Api, DeployFlags};
 use crate::cli::modules::bundle::{self, Bundle, BundleError, ModuleSource};
-use crate::cli::modules::report::{self, Deployments};
-use crate::cli::{output, refusal};
+use crate::cli::modules::report;
+use crate::cli::output;
 
 /// How often a failed build is retried. The fix may be in an unwatched file: a new import, or a package being
 /// installed.
@@ -131,15 +132,16 @@ impl Reloader {
 
     /// Returns whether the node accepted the modules.
     fn deploy(&mut self, url: &str, modules: &[ModuleSource], saved_at: Instant) -> bool {
-        let (api, flags) = (Api(url), DeployFlags::default());
+        let (api, flags) = (Api::new(url, false), DeployFlags::default());
         let answer = match modules {
-            [module] => api.deploy(module, flags).map(|it| Deployments::of_one(&it)),
-            _ => (api.deploy_all(modules, flags)).map(|it| serde_json::from_slice(&it)),
+            [module] => api.deploy(module, flags).map(|it| vec![it.value]),
+            _ => (api.deploy_all(modules, flags)).map(|it| it.value.modules),
         };
         match answer {
-            Ok(Ok(deployments)) => {
-                let (titles, elapsed_ms) = (deployments.titles(), saved_at.elapsed().as_millis());
-                deployments.warn();
+            Ok(deployed) => {
+                let titles: Vec<String> = deployed.iter().map(report::title).collect();
+                let elapsed_ms = saved_at.elapsed().as_millis();
+                report::warn(&deployed);
                 for title in titles
                     .iter()
                     .filter(|it| modules.len() == 1 || !self.active.contains(it))
@@ -148,24 +150,22 @@ impl Reloader {
                 }
                 self.active = titles;
             }
-            Ok(Err(error)) => {
-                output::message(&format_args!("failed to read the node's answer: {error}"));
-            }
+            Err(failure @ Failure::Malformed { .. }) => output::message(&failure),
             Err(failure) => {
-                self.explain(&failure);
+                self.explain(&failure, api.may_have_applied.get());
                 return false;
             }
         }
         true
     }
 
-    fn explain(&mut self, failure: &Failure) {
-        let problem = refusal::problem(&failure.last);
+    fn explain(&mut self, failure: &Failure, may_have_applied: bool) {
+        let problem = failure.problem();
         let mut text = (problem.as_ref()).map_or_else(|| failure.to_string(), report::problem);
-        if problem.is_some_and(|problem| problem["code"] == "module-incompatible") {
+        if failure.has_code("module-incompatible") {
             text += "\nTo delete the stored data and start afresh, run `phalanx dev` again with --reset.";
         }
-        if failure.may_have_applied || refusal::is_retryable(&failure.last) {
+        if may_have_applied || failure.is_retryable() {
             output::message(&format_args!("{text}\nTrying again."));
             self.last = Built::Nothing;
         } else {

@@ -76,7 +76,7 @@ fn play(source: Value, mut faults: Vec<(&'static str, u16)>) -> (bool, Vec<&'sta
         accept_differences: false,
         wait: false,
         timeout: Duration::from_secs(60),
-        target: Target {
+        target: Connection {
             url: format!("http://{address}/standby"),
             json: false,
         },

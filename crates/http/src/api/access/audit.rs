@@ -13,11 +13,11 @@ use http::Uri;
 use http::{StatusCode, request};
 use jiff::Timestamp;
 use phalanx_actors::request::FailureKind;
+use phalanx_answers::access::{AuditEntry, AuditPage};
 use phalanx_auth::Need;
 use phalanx_auth::audit::{self, AuditWriter, Entry};
 use phalanx_base::timeline::Mode;
 use phalanx_base::util::Backoff;
-use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -30,9 +30,7 @@ use crate::metrics::audit_entries;
 use crate::request::query;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{
-    Tag, array, integer, limit, nullable_string, object, query, string,
-};
+use crate::routes::operation::{Tag, limit, query, string};
 use crate::routes::{NodeRole, Permission};
 
 /// The maximum number of audit entries that may wait for a quorum to store them. Further entries are only logged.
@@ -47,33 +45,6 @@ const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let entry = object(
-        &[
-            "number",
-            "time",
-            "principal",
-            "node",
-            "method",
-            "path",
-            "body",
-            "status",
-        ],
-        json!({
-            "number": integer(),
-            "time": {"type": "string", "format": "date-time"},
-            "principal": string(),
-            "node": {"type": "integer", "description": "The member that received the request."},
-            "method": string(),
-            "path": string(),
-            "body": {"description": "The request's JSON body. It is left out if it exceeds 4 KiB or the request \
-                was refused."},
-            "status": {
-                "type": ["integer", "null"],
-                "description": "The response status; null if the client disconnected first.",
-            },
-        }),
-    );
-    let page = json!({"entries": array(entry), "next_cursor": nullable_string()});
     let cursor = "A `next_cursor`, or the `number` of the last entry seen.";
     vec![
         Endpoint::get("/v1/audit", list)
@@ -84,11 +55,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Read the audit trail of operator actions",
             )
             .parameters([query("cursor", cursor, string()), limit(DEFAULT_LIMIT)])
-            .reply_schema(
-                200,
-                "Oldest first.",
-                object(&["entries", "next_cursor"], page),
-            )
+            .reply::<AuditPage>(200, "Oldest first.")
             .problems(&[400, 500, 503]),
     ]
 }
@@ -264,14 +231,19 @@ async fn list(State(app): AppState, uri: Uri) -> Answered {
     let (entries, has_more) = Box::pin(page).await.map_err(Problem::from)?;
     let last = entries.last().filter(|_| has_more);
     let next_cursor = last.map(|(number, _)| number.to_string());
-    let show = |(number, entry): (u64, Entry)| {
-        let body = entry.body.as_deref();
-        let body = body.and_then(|text| serde_json::from_str::<Value>(text).ok());
-        let mut shown = json!(entry);
-        shown["number"] = number.into();
-        shown["body"] = body.unwrap_or_default();
-        shown
+    let show = |(number, entry): (u64, Entry)| AuditEntry {
+        number,
+        time: entry.time,
+        principal: entry.principal,
+        node: entry.node,
+        method: entry.method,
+        path: entry.path,
+        body: serde_json::from_str(&entry.body.unwrap_or_default()).unwrap_or_default(),
+        status: entry.status,
     };
-    let entries: Vec<Value> = entries.into_iter().map(show).collect();
-    rendered(&json!({"entries": entries, "next_cursor": next_cursor}))
+    let entries = entries.into_iter().map(show).collect();
+    rendered(&AuditPage {
+        entries,
+        next_cursor,
+    })
 }

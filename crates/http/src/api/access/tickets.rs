@@ -8,10 +8,10 @@ use axum::extract::State;
 use http::header::CACHE_CONTROL;
 use http::uri::{PathAndQuery, Uri};
 use http::{HeaderValue, StatusCode, request};
+use phalanx_answers::access::IssuedTicket;
 use phalanx_auth::tickets::{StreamTicket, TicketStore};
 use phalanx_cluster::protocol::QueryResponse;
 use phalanx_cluster::remote::queries::{Query, QueryTarget, Unanswered};
-use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -23,7 +23,7 @@ use crate::request::connection_state::ConnectionState;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, integer, object, string};
+use crate::routes::operation::Tag;
 use crate::routes::{NodeRole, Permission, Rules};
 
 /// The internal path at which another member looks up a ticket. The ticket's id is appended. No route serves this
@@ -34,7 +34,6 @@ const LOOKUP_PATH: &str = "/members/stream-tickets/";
 const MAX_LOOKUPS: usize = 256;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let fields = json!({"ticket": string(), "expires_in": integer()});
     vec![
         Endpoint::post("/v1/stream-tickets", issue)
             .access(Permission::Authenticated, NodeRole::Any)
@@ -48,7 +47,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  `expires_in` seconds. A stream stays open when its ticket expires, but ends when the caller's \
                  token does.",
             )
-            .reply_schema(200, "The ticket.", object(&["ticket", "expires_in"], fields))
+            .reply::<IssuedTicket>(200, "The ticket.")
             .problems(&[400]),
     ]
 }
@@ -96,8 +95,10 @@ async fn issue(State(app): AppState, _: NoQuery, parts: request::Parts) -> Answe
         let inserted = store.insert(ticket.id(), sealed, &app.pools, caller.holder());
         inserted.map_err(|reason| limits::exhausted(&app, caller, reason))?;
     }
-    let expires_in = StreamTicket::LIFETIME.as_secs();
-    let mut reply = rendered(&json!({"ticket": ticket.text(), "expires_in": expires_in}))?;
+    let mut reply = rendered(&IssuedTicket {
+        ticket: ticket.text(),
+        expires_in: StreamTicket::LIFETIME.as_secs(),
+    })?;
     let no_store = HeaderValue::from_static("no-store");
     reply.headers_mut().insert(CACHE_CONTROL, no_store);
     Ok(reply)

@@ -5,12 +5,11 @@ use std::time::Duration;
 use axum::extract::State;
 use futures_util::future::join_all;
 use http::StatusCode;
+use phalanx_answers::cluster::{ClusterActivity, LatencyBucket, NodeActivity};
 use phalanx_cluster::protocol::QueryResponse;
 use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use phalanx_net::NodeId;
-use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::api::Endpoint;
@@ -37,37 +36,6 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .reply::<ClusterActivity>(200, "The counters of each member that answered.")
             .problems(&[400]),
     ]
-}
-
-/// The activity of a cluster's members.
-#[derive(Debug, Default, Serialize, JsonSchema)]
-struct ClusterActivity {
-    nodes: Vec<NodeActivity>,
-    /// Members that did not answer within a second.
-    missing: Vec<u64>,
-}
-
-/// One member's counters since its start.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-struct NodeActivity {
-    node: u64,
-    /// Commands decided by the member.
-    commands: u64,
-    /// Commands rejected by the member.
-    rejections: u64,
-    /// HTTP command requests answered by the member.
-    requests: u64,
-    /// A cumulative histogram of command request durations.
-    latency: Vec<LatencyBucket>,
-    /// The lag of the member's slowest view; 0 without views.
-    view_lag_seconds: f64,
-}
-
-/// The number of requests that took at most `seconds`.
-#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-struct LatencyBucket {
-    seconds: f64,
-    requests: u64,
 }
 
 async fn answer(State(app): AppState, _: NoQuery) -> Answered {

@@ -2,9 +2,8 @@
 
 use axum::extract::State;
 use http::StatusCode;
-use phalanx_backup::{Backup, BeginError, Point, PointError, Status, is_point_name};
-use schemars::JsonSchema;
-use serde::Deserialize;
+use phalanx_answers::backup::{NewPoint, Status};
+use phalanx_backup::{Backup, BeginError, Point, PointError, is_point_name};
 
 use crate::api::Endpoint;
 use crate::api::app::App;
@@ -51,14 +50,6 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .reply::<Status>(200, "The backup's status, which may be `failing` for a few more seconds.")
             .problems(&[400, 409, 503, 504]),
     ]
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct NewPoint {
-    #[schemars(pattern("^[A-Za-z0-9][A-Za-z0-9._:-]{0,99}$"))]
-    name: String,
 }
 
 impl RequestBody for NewPoint {

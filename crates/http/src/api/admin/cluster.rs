@@ -9,16 +9,14 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, State};
 use http::StatusCode;
 use http::request::Parts;
+use phalanx_answers::cluster::{NodeBody, TransferBody};
 use phalanx_base::settings::is_host_port;
 use phalanx_cluster::manager::{ChangeError, UndrainError};
 use phalanx_cluster::membership::advice::ClusterStatus;
 use phalanx_net::NodeId;
 use phalanx_net::status::{
-    Drained, MemberChange, MembershipStatus, MoveError, Moved, StaysDrained, Undrained,
+    Drained, MemberChange, MembershipStatus, MoveError, Moved, ShardList, StaysDrained, Undrained,
 };
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::json;
 
 use crate::api::Endpoint;
 use crate::api::app::App;
@@ -27,7 +25,7 @@ use crate::api::segments::decode;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, any_object};
+use crate::routes::operation::Tag;
 use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -41,11 +39,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/shards", shards)
             .access(Permission::Operate, NodeRole::Any)
             .describe("listShards", Tag::OPERATION, "List the shards")
-            .reply_schema(
-                200,
-                "The shards, each with its voters, leader and lag.",
-                any_object(),
-            )
+            .reply::<ShardList>(200, "The shards, each with its voters, leader and lag.")
             .problems(&[400]),
         Endpoint::post("/v1/shards/{shard}/transfer", transfer)
             .access(Permission::Operate, NodeRole::Any)
@@ -111,15 +105,8 @@ async fn members(State(app): AppState, _: NoQuery) -> Answered {
 }
 
 async fn shards(State(app): AppState, _: NoQuery) -> Answered {
-    rendered(&json!({ "shards": app.manager.shards().await }))
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct TransferBody {
-    /// The id of a member.
-    to: NodeId,
+    let shards = app.manager.shards().await;
+    rendered(&ShardList { shards })
 }
 
 impl RequestBody for TransferBody {
@@ -139,17 +126,6 @@ async fn transfer(
         )),
         Err(error) => Err(Box::new(transfer_problem(&app, error))),
     }
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct NodeBody {
-    /// The new node's `node.id`, never used before.
-    #[schemars(range(min = 1))]
-    id: NodeId,
-    /// The `host:port` where the node listens for members.
-    address: String,
 }
 
 impl RequestBody for NodeBody {

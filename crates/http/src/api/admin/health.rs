@@ -9,11 +9,12 @@ use std::sync::atomic::Ordering;
 use axum::extract::State;
 use http::StatusCode;
 use http::Uri;
+use phalanx_answers::cluster::{Probe, ProbeCheck, ProbeStatus};
 use phalanx_base::cluster_facts::LACKS_POLICY;
 use phalanx_base::telemetry::metrics::measure_process;
 use phalanx_cluster::manager::ClusterManager;
 use phalanx_cluster::routing::Router;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::Endpoint;
 use crate::api::aggregates::route_hint;
@@ -23,8 +24,8 @@ use crate::api::timeline::mode;
 use crate::metrics::set_ready;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, Reply, json as json_reply, typed};
-use crate::routes::operation::{Response, Tag, any_object, query};
+use crate::response::{Answered, Reply, rendered, typed};
+use crate::routes::operation::{Response, Tag, query};
 use crate::routes::{NodeRole, Permission};
 
 const LIVEZ: &str = "/livez";
@@ -41,19 +42,19 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Probe, NodeRole::Any)
             .describe("live", Tag::OPERATION, "Liveness probe")
             .parameters([verbose.clone()])
-            .reply_schema(200, "No background task has panicked.", any_object())
+            .reply::<Probe>(200, "No background task has panicked.")
             .problems(&[400, 503]),
         Endpoint::get("/readyz", ready)
             .access(Permission::Probe, NodeRole::Any)
             .describe("ready", Tag::OPERATION, "Readiness probe")
             .parameters([verbose.clone()])
-            .reply_schema(200, "The node can take requests.", any_object())
+            .reply::<Probe>(200, "The node can take requests.")
             .problems(&[400, 503]),
         Endpoint::get(STARTUPZ, started)
             .access(Permission::Probe, NodeRole::Any)
             .describe("started", Tag::OPERATION, "Startup probe")
             .parameters([verbose])
-            .reply_schema(200, "Started; replicas may still lag.", any_object())
+            .reply::<Probe>(200, "Started; replicas may still lag.")
             .problems(&[400, 503]),
         Endpoint::get("/metrics", metrics)
             .access(Permission::Metrics, NodeRole::Any)
@@ -71,7 +72,7 @@ type Checks = Vec<(String, Result<(), String>)>;
 async fn live(State(app): AppState, uri: Uri) -> Answered {
     let (verbose, failures) = (verbose(&uri), app.router.liveness());
     if failures.is_empty() {
-        let mut reply = passed("live", verbose.then(Vec::new));
+        let mut reply = passed(ProbeStatus::Live, verbose.then(Vec::new))?;
         route_hint::add(&app, None, &mut reply);
         return Ok(reply);
     }
@@ -87,7 +88,7 @@ async fn ready(State(app): AppState, uri: Uri) -> Answered {
     let checks = serving_checks(&app);
     if checks.iter().all(|(_, result)| result.is_ok()) {
         app.started.store(true, Ordering::Relaxed);
-        return Ok(passed("ready", verbose.then_some(checks)));
+        return passed(ProbeStatus::Ready, verbose.then_some(checks));
     }
     Err(Box::new(failed("the node is not ready", verbose, checks)))
 }
@@ -102,7 +103,7 @@ async fn started(State(app): AppState, uri: Uri) -> Answered {
         app.started.store(true, Ordering::Relaxed);
     }
     if ready || app.started.load(Ordering::Relaxed) {
-        return Ok(passed("started", verbose.then_some(checks)));
+        return passed(ProbeStatus::Started, verbose.then_some(checks));
     }
     Err(Box::new(failed(
         "the node is still starting",
@@ -165,27 +166,25 @@ fn verbose(uri: &Uri) -> bool {
         .is_some_and(|value| !matches!(value, "false" | "0"))
 }
 
-fn passed(status: &str, checks: Option<Checks>) -> Reply {
-    let mut body = json!({ "status": status });
-    if let Some(checks) = checks {
-        body["checks"] = list(checks);
-    }
-    json_reply(body.to_string())
+fn passed(status: ProbeStatus, checks: Option<Checks>) -> Answered {
+    let checks = checks.map(list);
+    rendered(&Probe { checks, status })
 }
 
 fn failed(detail: &'static str, verbose: bool, checks: Checks) -> Problem {
     let problem = Problem::new(Code::NotReady, detail);
     if verbose {
-        problem.with("checks", list(checks))
+        problem.with("checks", json!(list(checks)))
     } else {
         problem
     }
 }
 
-fn list(checks: Checks) -> Value {
-    let check = |(name, result): (String, Result<(), String>)| match result {
-        Ok(()) => json!({ "check": name, "ok": true }),
-        Err(reason) => json!({ "check": name, "ok": false, "reason": reason }),
+fn list(checks: Checks) -> Vec<ProbeCheck> {
+    let check = |(check, result): (String, Result<(), String>)| ProbeCheck {
+        check,
+        ok: result.is_ok(),
+        reason: result.err(),
     };
     checks.into_iter().map(check).collect()
 }

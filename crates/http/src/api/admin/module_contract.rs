@@ -1,9 +1,8 @@
 //! `/v1/modules/{module}/contract`: what a module, or the Rust program, exports to modules.
 
 use axum::extract::State;
-use phalanx_actors::modules::contracts::{Item, PROGRAM};
-use schemars::JsonSchema;
-use serde::Serialize;
+use phalanx_actors::modules::contracts::PROGRAM;
+use phalanx_modules::ModuleContract;
 
 use super::modules::{newest, unknown};
 use crate::api::Endpoint;
@@ -24,13 +23,6 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// What other modules may import from a module.
-#[derive(Debug, Serialize, JsonSchema)]
-struct ModuleContract {
-    name: String,
-    exports: Vec<Item>,
-}
-
 async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
     let installed = newest(&app).await?;
     let name = decode(&name).ok_or_else(unknown)?.into_owned();
@@ -39,6 +31,5 @@ async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -
         None if name == PROGRAM => app.router.revisions().program_exports(),
         None => return Err(unknown().into()),
     };
-    let exports = exports.iter().map(Item::published).collect();
-    rendered(&ModuleContract { name, exports })
+    rendered(&ModuleContract::new(name, exports))
 }

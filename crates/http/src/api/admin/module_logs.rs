@@ -3,7 +3,8 @@
 use axum::extract::State;
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, request};
-use phalanx_modules::logs::{LogCursor, ModuleLogs};
+use phalanx_answers::modules::logs::ModuleLogs;
+use phalanx_modules::logs::LogCursor;
 
 use super::modules::{find, unknown};
 use crate::api::Endpoint;

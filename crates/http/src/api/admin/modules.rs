@@ -11,13 +11,14 @@ use http::{HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::variant::as_utf8;
 use phalanx_actors::modules::contracts::Item;
 use phalanx_actors::request::Failure;
-use phalanx_auth::Need;
-use phalanx_cluster::unique::{self, UniqueStatus};
-use phalanx_modules::{
-    Candidate, CheckStatus, DeployError, DeployOptions, Deployed, Deployment, Installed, Modules,
+use phalanx_answers::modules::{
+    Activate, ActiveModule, AllDeployed, Deployed, ModuleActivation, ModuleList, Sources,
+    UniqueStatus,
 };
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use phalanx_auth::Need;
+use phalanx_cluster::unique;
+use phalanx_modules::{Candidate, DeployError, DeployOptions, Deployment, Installed, Modules};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::api::Endpoint;
@@ -69,7 +70,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/modules", list)
             .access(Permission::SomeDeploy, NodeRole::Any)
             .describe("listModules", Tag::MODULES, "List the modules")
-            .reply::<Listed>(200, "The modules that the caller may deploy.")
+            .reply::<ModuleList>(200, "The modules that the caller may deploy.")
             .problems(&[400, 503]),
         Endpoint::post("/v1/modules", deploy_all)
             .access(Permission::SomeDeploy, NodeRole::Any)
@@ -127,91 +128,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
-#[schemars(inline)]
-struct Listed {
-    modules: Vec<ActiveModule>,
-}
-
-/// A module, as of its active version.
-#[derive(Debug, Serialize, JsonSchema)]
-struct ActiveModule {
-    name: String,
-    version: u64,
-    /// The source's hash.
-    sha256: String,
-    description: String,
-    /// When this version was first deployed.
-    #[schemars(extend("format" = "date-time"))]
-    deployed_at: String,
-    /// Null without `[auth]`.
-    deployed_by: Option<String>,
-    aggregates: Vec<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    transactions: Vec<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    inboxes: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    calls: Vec<String>,
-    views: Vec<String>,
-    publications: Vec<String>,
-    /// What other modules may import, as paths in its contract.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    exports: Vec<String>,
-    /// What it imports, as paths in the owners' contracts.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    imports: Vec<String>,
-    /// Whether a release up to 0.6.0 has stored this version. It then reaches everything, and exports all that it has.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    unbounded: bool,
-    /// All stored versions.
-    versions: Vec<u64>,
-    /// When each version became active, oldest first. It stayed so until the next. Omitted when listing modules.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    activations: Vec<ModuleActivation>,
-    /// Omitted when listing modules.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    check: Option<CheckStatus>,
-    /// One entry per type with unique values. Omitted when listing modules.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    unique: Vec<UniqueStatus>,
-    /// Why `unique` could not be read.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unique_error: Option<String>,
-}
-
-/// A deployment or a rollback.
-#[derive(Debug, Serialize, JsonSchema)]
-struct ModuleActivation {
-    version: u64,
-    /// Null if release 0.6.0 or an earlier one activated the version.
-    #[schemars(extend("format" = "date-time"))]
-    time: Option<String>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct Sources {
-    /// The source of each module, by its name.
-    modules: BTreeMap<String, String>,
-}
-
 impl RequestBody for Sources {
     const EXPECTED: &str = r#"{"modules": {<name>: <its source>}}"#;
-}
-
-/// Modules that have passed their checks together.
-#[derive(Debug, Serialize, JsonSchema)]
-struct AllDeployed {
-    modules: Vec<Deployed>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct Activate {
-    version: u64,
 }
 
 impl RequestBody for Activate {
@@ -227,7 +145,7 @@ fn describe(installed: &Installed, name: &str) -> Option<ActiveModule> {
         version: entry.active_number(),
         sha256: version.sha256.clone(),
         description: manifest.description.clone(),
-        deployed_at: version.deployed_at.to_string(),
+        deployed_at: version.deployed_at,
         deployed_by: version.deployed_by.clone(),
         aggregates: manifest
             .aggregates
@@ -266,7 +184,7 @@ async fn list(State(app): AppState, _: NoQuery, parts: request::Parts) -> Answer
     let installed = newest(&app).await?;
     let may_see = |name: &&String| caller(&parts).is_none_or(|it| it.may(Need::Deploy(name)));
     let names = installed.index.modules.keys().filter(may_see);
-    rendered(&Listed {
+    rendered(&ModuleList {
         modules: names
             .filter_map(|name| describe(&installed, name))
             .collect(),
@@ -284,7 +202,6 @@ async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -
     );
     module.check = Some(check);
     for (version, time) in installed.activations(&module.name) {
-        let time = time.map(|it| it.to_string());
         module.activations.push(ModuleActivation { version, time });
     }
     match status {

@@ -2,9 +2,8 @@
 
 use axum::extract::State;
 use http::Uri;
-use phalanx_backup::switch::{
-    PromoteRequest, Seal, SealRequest, Switch, SwitchError, SwitchStatus, WAIVABLE,
-};
+use phalanx_answers::standby::{PromoteRequest, Seal, SealRequest, SwitchStatus};
+use phalanx_backup::switch::{Switch, SwitchError, WAIVABLE};
 use serde_json::json;
 
 use crate::api::Endpoint;

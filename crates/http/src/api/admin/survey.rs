@@ -5,9 +5,7 @@ use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::request;
-use phalanx_cluster::survey::{self, Cursor, TypeSummary};
-use schemars::JsonSchema;
-use serde::Serialize;
+use phalanx_cluster::survey::{self, Cursor, SurveyPage};
 use serde_json::json;
 
 use crate::api::Endpoint;
@@ -29,16 +27,6 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .reply::<SurveyPage>(200, "One page of results.")
             .problems(&[400, 503]),
     ]
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-#[schemars(inline)]
-struct SurveyPage {
-    summary: TypeSummary,
-    /// The named transactions of the active code, whether or not they have run.
-    deployed: Vec<String>,
-    /// Null on the last page.
-    next_cursor: Option<String>,
 }
 
 async fn answer(State(app): AppState, parts: request::Parts) -> Answered {

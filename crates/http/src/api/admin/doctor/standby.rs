@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use phalanx_backup::switch::{BOUNDARIES, StandbyState, SwitchFinding, SwitchStatus};
+use phalanx_answers::standby::{StandbyState, SwitchFinding, SwitchStatus};
+use phalanx_backup::switch::BOUNDARIES;
 
 use super::finding::{self, Finding, unchecked};
 use super::{Doctor, has_backup, is_serving};

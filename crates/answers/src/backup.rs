@@ -1,6 +1,5 @@
-//! Backup status, as reported by leaders and shown to operators.
+//! The answers and requests of `/v1/backup`.
 
-use phalanx_actors::names::ShardId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +39,7 @@ pub struct Lag {
 }
 
 impl Lag {
-    pub(super) fn total(shards: &[ShardStatus]) -> Self {
+    pub fn total(shards: &[ShardStatus]) -> Self {
         shards.iter().fold(Self::default(), |total, shard| Self {
             events: total.events + shard.lag.events,
             seconds: total.seconds.max(shard.lag.seconds),
@@ -49,14 +48,23 @@ impl Lag {
 }
 
 /// The backup status of one shard, as reported by its leader.
+// Members send it to each other.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct ShardStatus {
-    pub shard: ShardId,
+    pub shard: u32,
     pub leader: u64,
     pub committed: u64,
     /// The last position in the store; unknown until this leader has read it.
     pub stored: Option<u64>,
     pub lag: Lag,
     pub error: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+pub struct NewPoint {
+    #[schemars(pattern("^[A-Za-z0-9][A-Za-z0-9._:-]{0,99}$"))]
+    pub name: String,
 }

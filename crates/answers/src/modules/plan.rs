@@ -1,4 +1,6 @@
 //! A report of what a deployment changes, summed over all shard leaders.
+//!
+//! Leaders send each other these types, and a finished background check stores its `StateChanges`.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +12,6 @@ const MAX_FIELDS: usize = 64;
 
 /// What a deployment changes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct DeploymentPlan {
     /// The types whose sampled states change.
     pub states: Vec<StateChanges>,
@@ -24,7 +25,6 @@ pub struct DeploymentPlan {
 
 /// How the states of one aggregate type differ when the active and the new code replay the same events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct StateChanges {
     pub aggregate_type: String,
     /// Aggregates that were replayed.
@@ -36,7 +36,6 @@ pub struct StateChanges {
 
 /// One way in which a field of a state changes.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct StateFieldChange {
     /// A JSON pointer, with `*` for any index of an array or key of a map.
     pub path: String,
@@ -53,7 +52,6 @@ pub struct StateFieldChange {
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum StateChangeKind {
     Removed,
     Retyped,
@@ -63,7 +61,6 @@ pub enum StateChangeKind {
 
 /// A field of one aggregate under the active and the new code.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct StateChangeExample {
     pub aggregate_id: String,
     /// The event after which the states were compared.
@@ -77,7 +74,6 @@ pub struct StateChangeExample {
 
 /// A view that is built again.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PlannedRebuild {
     pub name: String,
     pub module: String,
@@ -92,7 +88,6 @@ pub struct PlannedRebuild {
 
 /// A module that is not being deployed, but may be affected by the deployment.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct AffectedModule {
     pub name: String,
     /// How it is affected.
@@ -101,7 +96,6 @@ pub struct AffectedModule {
 
 /// Counts the pending deliveries of one command or call.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PendingCommands {
     /// The aggregate type that receives the command. Null for a call or a transaction.
     pub aggregate_type: Option<String>,
@@ -113,7 +107,7 @@ pub struct PendingCommands {
 
 impl StateChanges {
     /// Adds these counts to the entry in `all` for the same aggregate type, creating the entry if needed.
-    pub(crate) fn add_to(self, all: &mut Vec<Self>) {
+    pub fn add_to(self, all: &mut Vec<Self>) {
         let known = all
             .iter()
             .position(|it| it.aggregate_type == self.aggregate_type);
@@ -133,7 +127,7 @@ impl StateChanges {
 
     /// Reclassifies an added field as changed if it is in `former`, the field paths that the old code is known to
     /// produce in some state.
-    pub(crate) fn reclassify(&mut self, former: &BTreeSet<String>) {
+    pub fn reclassify(&mut self, former: &BTreeSet<String>) {
         for field in &mut self.fields {
             if field.change == StateChangeKind::Added && former.contains(&field.path) {
                 field.change = StateChangeKind::Changed;
@@ -142,7 +136,7 @@ impl StateChanges {
         self.merge_fields();
     }
 
-    pub(crate) fn only_adds(&self) -> bool {
+    pub fn only_adds(&self) -> bool {
         self.fields
             .iter()
             .all(|it| it.change == StateChangeKind::Added)
@@ -165,7 +159,7 @@ impl StateChanges {
 
 impl PendingCommands {
     /// Adds these counts to the entry in `all` for the same command, creating the entry if needed.
-    pub(crate) fn add_to(self, all: &mut Vec<Self>) {
+    pub fn add_to(self, all: &mut Vec<Self>) {
         let known = all
             .iter_mut()
             .find(|it| it.aggregate_type == self.aggregate_type && it.name == self.name);

@@ -1,12 +1,11 @@
-//! The requests, answers and errors of a switch. The data types are the HTTP bodies.
+//! The answers and requests of `/v1/standby`, and of the switch to a standby.
+//!
+//! Members send each other `PromoteRequest`, `StandbyState` and `SwitchFinding`, and a standby stores the last two in
+//! its reports.
 
 use jiff::Timestamp;
-use phalanx_actors::request::{Failure, FailureKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::error::BackupError;
-use crate::standbys::{StandbyState, Successor, SwitchFinding};
 
 /// Asks a source to stop serving, so that a standby can take over.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -75,13 +74,11 @@ pub struct SwitchStatus {
     pub blockers: Vec<String>,
     /// What speaks against promoting this standby.
     #[serde(default)]
-    #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<SwitchFinding>,
     /// Whether the standby was promoted without its source being sealed.
     pub source_lost: bool,
     /// Whether the standby was promoted only for practice.
     #[serde(default)]
-    #[schemars(skip_serializing_if = "std::ops::Not::not")]
     pub drill: bool,
     /// Describes the source's data that is or may be missing from this cluster after its promotion.
     pub left_out: Vec<String>,
@@ -89,7 +86,6 @@ pub struct SwitchStatus {
     pub seal: Option<u64>,
     /// Whether every shard has recorded that a standby has taken over. Nothing unseals such a cluster.
     #[serde(default)]
-    #[schemars(skip_serializing_if = "std::ops::Not::not")]
     pub retired: bool,
     /// The timeline of the standby that has taken over from this cluster, as last read from the backup.
     pub successor: Option<u64>,
@@ -122,89 +118,39 @@ pub struct Registered {
     pub cause: Option<String>,
     pub lag_seconds: Option<f64>,
     #[serde(default)]
-    #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<SwitchFinding>,
     /// The age of the standby's last report; 0 once it is promoted.
     pub silent_seconds: f64,
 }
 
-#[derive(Debug)]
-pub enum SwitchError {
-    Refused {
-        rejection: &'static str,
-        detail: String,
-    },
-    /// The request may have been carried out in part, and should be repeated.
-    Failed(Failure),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub(super) enum Refusal {
-    #[error(
-        "this node writes no backup: it has no backup.url, or its cluster is a standby or a drill"
-    )]
-    BackupOff,
-    #[error("the backup is failing: {0}")]
-    BackupFailing(String),
-    #[error(
-        "no such standby is registered in this cluster's backup; `phalanx standby status` lists them"
-    )]
-    UnknownStandby,
-    #[error("the standby `{}` with timeline {} was already chosen to replace the source", .0.name, .0.timeline)]
-    HasSuccessor(Successor),
-    #[error("a standby has taken over from this cluster, which therefore stays sealed")]
-    Retired,
-    #[error(
-        "the backup in which a successor would be named does not answer at backup.url, so a standby may have taken over. \
-         Bring that backup back. If you are sure that no standby serves in this cluster's place, pass --standby-lost"
-    )]
-    BackupLost,
-    #[error("this cluster is not a standby")]
-    NotAStandby,
-    #[error("the standby is not ready: {0}")]
-    NotReady(String),
-    #[error(
-        "the source was unsealed, which cancelled the switch (seal number {0}); start the switch again"
-    )]
-    Unsealed(u64),
-    #[error(
-        "this cluster is a drill, so it cannot take over. Empty its data directories and start it again as a standby, \
-         or restore the source's backup"
-    )]
-    Drill,
-    #[error("this cluster has taken over from its source, so it cannot become a drill")]
+/// What a standby is doing; `off` for a cluster that has never been one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
+pub enum StandbyState {
+    Off,
+    Copying,
+    Following,
+    Failing,
     Promoted,
 }
 
-impl From<Refusal> for SwitchError {
-    fn from(refusal: Refusal) -> Self {
-        let detail = refusal.to_string();
-        let rejection = match refusal {
-            Refusal::BackupOff => "backup-off",
-            Refusal::BackupFailing(_) => "backup-failing",
-            Refusal::UnknownStandby => "unknown-standby",
-            Refusal::HasSuccessor(_) | Refusal::Retired => "has-successor",
-            Refusal::BackupLost => "backup-lost",
-            Refusal::NotAStandby | Refusal::Drill | Refusal::Promoted => "not-a-standby",
-            Refusal::NotReady(_) => "standby-not-ready",
-            Refusal::Unsealed(_) => "unsealed",
-        };
-        Self::Refused { rejection, detail }
-    }
+/// Something that an operator should know before a standby is promoted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct SwitchFinding {
+    pub kind: FindingKind,
+    /// A stable identifier, such as `diverged`.
+    pub code: String,
+    pub detail: String,
 }
 
-impl From<Failure> for SwitchError {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
-}
-
-impl From<BackupError> for SwitchError {
-    fn from(error: BackupError) -> Self {
-        Self::Failed(not_ready(error))
-    }
-}
-
-pub(super) fn not_ready(detail: impl ToString) -> Failure {
-    Failure::new(FailureKind::NotReady, detail.to_string())
+/// An `objection` means that the result of a promotion would be wrong, so it is refused. A `difference` between the two
+/// clusters may be deliberate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
+pub enum FindingKind {
+    Objection,
+    Difference,
 }
