@@ -14,12 +14,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use phalanx_actors::format::catalog::Conflict;
-use phalanx_actors::format::effects::BOOKKEEPING_TYPE;
-use phalanx_actors::format::modules::MODULES_TYPE;
-use phalanx_actors::format::phase::PHASE_TYPE;
 use phalanx_actors::format::record::hash_key;
-use phalanx_actors::format::unique::PASSES_TYPE;
-use phalanx_actors::format::version::SHAPES_TYPE;
+use phalanx_actors::hidden::Verify;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::determinism::NOT_DETERMINISTIC;
 use phalanx_actors::replay::ports::JournalError;
@@ -211,6 +207,10 @@ pub fn verify(
         .report(types, &identity, aggregates, started.elapsed()))
 }
 
+fn treatment(stream: &StreamName) -> Verify {
+    stream.hidden_type().map_or(Verify::Replay, |it| it.verify)
+}
+
 /// Takes streams and checks them until there are no more.
 fn work(
     journal: &Journal,
@@ -225,7 +225,7 @@ fn work(
             return Ok(());
         }
         for (shard, stream) in batch {
-            if stream.aggregate_type() == timeline::GAP_TYPE {
+            if treatment(&stream) == Verify::Count {
                 continue;
             }
             match types.verify(journal, shard, &stream) {
@@ -291,18 +291,7 @@ impl<'a> Source<'a> {
                 self.shard += 1;
                 self.after = None;
             }
-            // Skip the bookkeeping and phase streams, which have no state. Also skip the shape and module streams,
-            // which have already been read, and the passes, whose recorded states may have findings that a purge has removed.
-            found.retain(|stream| {
-                ![
-                    BOOKKEEPING_TYPE,
-                    PHASE_TYPE,
-                    SHAPES_TYPE,
-                    MODULES_TYPE,
-                    PASSES_TYPE,
-                ]
-                .contains(&stream.aggregate_type())
-            });
+            found.retain(|stream| treatment(stream) != Verify::Skip);
             if !found.is_empty() {
                 self.seen += found.len() as u64;
                 return Ok(found.into_iter().map(|stream| (shard, stream)).collect());

@@ -35,6 +35,7 @@ use crate::api::presentation::Viewer;
 use crate::format::effects::Action;
 use crate::format::finite;
 use crate::format::payload::{self, Encoding, states};
+use crate::hidden;
 use crate::replay::determinism::{FOLDS, NOT_DETERMINISTIC};
 use crate::runtime::types::TypeRegistry;
 
@@ -80,7 +81,7 @@ pub fn given<A: Aggregate>(history: impl IntoIterator<Item = A::Event>) -> Given
 fn registered<A: Aggregate>() -> &'static TypeRegistry {
     per_type::cached::<A, _>(|| {
         let mut types = TypeRegistry::default();
-        let added = match A::TYPE.starts_with('_') {
+        let added = match hidden::is_hidden(A::TYPE) {
             true => types.register_hidden::<A>(),
             false => types.register::<A>(),
         };

@@ -36,16 +36,18 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use phalanx_actors::hidden;
+
     use super::*;
 
-    /// The backup's `rewrite::place` must copy each hidden type (`MOVED_TYPES`) or treat it as local.
-    /// Otherwise standbys fail.
     #[test]
-    fn a_standby_has_a_rule_for_every_hidden_type() {
+    fn the_table_has_a_row_for_every_registered_type() {
         let mut types = TypeRegistry::default();
         register(&mut types).unwrap();
-        let mut local: Vec<&str> = types.hidden_names().collect();
-        local.retain(|name| !phalanx_backup::MOVED_TYPES.contains(name));
-        assert_eq!(local, ["_members", "_outbox", "_phase", "_purge"]);
+        // Gap records have no aggregate.
+        let registered = BTreeSet::from_iter(types.hidden_names().chain([hidden::GAP_TYPE]));
+        assert_eq!(registered, hidden::TYPES.iter().map(|it| it.name).collect());
     }
 }

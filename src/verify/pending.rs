@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use phalanx_actors::Aggregate as _;
-use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::JsonCommand;
+use phalanx_actors::hidden::CALL_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::request::{Failure, FailureKind};

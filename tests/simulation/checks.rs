@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use phalanx_actors::format::effects::{BOOKKEEPING_TYPE, home_stream};
+use phalanx_actors::format::effects::home_stream;
 use phalanx_actors::format::erasure::claims::{is_sparse, is_void};
 use phalanx_actors::format::erasure::is_tombstone;
 use phalanx_actors::format::record::FLAG_GENERATED_KEY;
 use phalanx_actors::format::record::{Record, hash_key};
+use phalanx_actors::hidden::BOOKKEEPING_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::Precondition;

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::Aggregate as _;
-use phalanx_actors::format::erasure::{ERASE_COMMAND, PURGE_REQUEST_TYPE};
-use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
+use phalanx_actors::format::erasure::ERASE_COMMAND;
+use phalanx_actors::format::schedule_id;
+use phalanx_actors::hidden::{PURGE_REQUEST_TYPE, SCHEDULE_TYPE};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::Clock as _;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind};

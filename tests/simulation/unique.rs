@@ -15,7 +15,7 @@ use harness::unique::history::{self, Operation, Outcome, Streams, Verdict, Write
 use parking_lot::Mutex;
 use phalanx_actors::format::erasure::is_shortened;
 use phalanx_actors::format::record::{Record, RecordView};
-use phalanx_actors::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
+use phalanx_actors::hidden::{PASSES_TYPE, UNIQUE_TYPE};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Answer, FailureKind};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};

@@ -22,9 +22,9 @@ pub use self::reach::NotImported;
 pub(super) use self::reach::{claim_name, compile_bodies, visible_state};
 use crate::api::aggregate::Aggregate as _;
 use crate::api::effects::claims::Claim;
-use crate::format::calls::CALL_TYPE;
 use crate::format::effects::JsonCommand;
 use crate::format::erasure::ERASE_COMMAND;
+use crate::hidden::CALL_TYPE;
 
 /// The name of the Rust program's contract.
 pub const PROGRAM: &str = "rust";

@@ -15,6 +15,7 @@ use crate::format::effects::cron::Cron;
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
 use crate::format::erasure::{ERASE_COMMAND, ERASE_TIMER};
 use crate::format::variant::brief;
+use crate::hidden;
 use crate::runtime::types::TypeRegistry;
 use crate::runtime::types::decider::Declared;
 
@@ -275,7 +276,7 @@ fn action_of(
 fn target(aggregate_type: &str, id: &str) -> Result<StreamName, EffectError> {
     let in_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
     if aggregate_type.is_empty()
-        || aggregate_type.starts_with('_')
+        || hidden::is_hidden(aggregate_type)
         || !aggregate_type.bytes().all(in_name)
     {
         return Err(EffectError::UnknownTarget(brief(aggregate_type.to_owned())));

@@ -31,6 +31,7 @@ use crate::api::request::{Failure, FailureKind};
 use crate::format::erasure;
 use crate::format::modules::revision_of;
 use crate::format::record::Record;
+use crate::hidden;
 use crate::views::{ProjectionDefinition, ProjectionRegistry};
 
 use crate::runtime::publications::PublicationRegistry;
@@ -319,7 +320,7 @@ impl Revisions {
     pub fn can_read(&self, record: &Record) -> bool {
         let kind = record.stream.aggregate_type();
         let is_compiled = |program: &Program| program.types.get(kind).is_some();
-        if kind.starts_with('_') || self.program.get().is_none_or(is_compiled) {
+        if hidden::is_hidden(kind) || self.program.get().is_none_or(is_compiled) {
             return true;
         }
         if let Some(revision) = revision_of(record) {

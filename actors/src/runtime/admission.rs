@@ -53,7 +53,7 @@ impl Access {
     /// The access of a read from the journal. Clients cannot name the streams of hidden types.
     #[must_use]
     pub fn to_past_of(stream: &StreamName) -> Self {
-        match stream.as_str().starts_with('_') {
+        match stream.is_hidden() {
             true => Self::Lookup,
             false => Self::Read,
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
 pub use self::phases::PhaseLog;
-use super::actor::room::{Space, check_room};
+use super::actor::room::check_room;
 use super::admission::{Access, Gauge};
 use super::sequencer::{NewRecord, Reply, closed};
 use super::shard_term::{ShardTerm, overloaded};
@@ -19,10 +19,11 @@ use crate::api::aggregate::{Aggregate, Context};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{Accepted, Answer, Failure, FailureKind};
 use crate::format::codec::CodecError;
-use crate::format::effects::{self, BOOKKEEPING_TYPE, BookkeepingEvent, UPDATE_FLAGS, Update};
+use crate::format::effects::{self, BookkeepingEvent, UPDATE_FLAGS, Update};
 use crate::format::erasure;
 use crate::format::modules::is_text;
 use crate::format::record::{Draft, hash_key};
+use crate::hidden::{BOOKKEEPING_TYPE, Space};
 use crate::replay::fold::Bound;
 use crate::replay::ports::JournalError;
 use crate::replay::snapshots;

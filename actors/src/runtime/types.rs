@@ -41,6 +41,7 @@ pub use crate::api::transaction::members::InvalidTransaction;
 use crate::format::effects::transactions::name_in;
 use crate::format::record::Record;
 use crate::format::shape::unread::Unread;
+use crate::hidden;
 use crate::modules::contracts::Contracts;
 use crate::modules::{Converter, Scripted};
 use crate::replay::fold::guarded;
@@ -134,7 +135,7 @@ impl TypeRegistry {
     pub fn register<A: Aggregate>(&mut self) -> Result<(), RegistrationError> {
         let name = A::TYPE;
         let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
-        let hidden = name.starts_with('_');
+        let hidden = hidden::is_hidden(name);
         if name.is_empty() || name.len() > 64 || !name.bytes().all(allowed) || hidden {
             return Err(RegistrationError::Name { name });
         }
@@ -203,7 +204,7 @@ impl TypeRegistry {
     /// When its name is taken or lacks the `_`, or its commands, events or rejections are not enums.
     pub fn register_hidden<A: Aggregate>(&mut self) -> Result<(), RegistrationError> {
         let name = A::TYPE;
-        if !name.starts_with('_') {
+        if !hidden::is_hidden(name) {
             return Err(RegistrationError::Name { name });
         }
         if self.hidden.contains_key(name) {

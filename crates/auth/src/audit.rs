@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use phalanx_actors::hidden::AUDIT_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Failure};
 use phalanx_actors::{Aggregate, Context};
@@ -60,7 +61,7 @@ pub enum AuditRejection {
 }
 
 impl Aggregate for Audit {
-    const TYPE: &'static str = "_audit";
+    const TYPE: &'static str = AUDIT_TYPE;
     const DESCRIPTION: &'static str = "A segment of the audit trail.";
 
     type State = AuditState;

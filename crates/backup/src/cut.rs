@@ -569,7 +569,7 @@ impl Cut {
 
 /// Counts a record's client-visible events, including erased ones.
 pub(super) fn visible_events(record: &Record) -> u64 {
-    if record.stream.as_str().starts_with('_') || erasure::is_tombstone(record) {
+    if record.stream.is_hidden() || erasure::is_tombstone(record) {
         return 0;
     }
     u64::from(record.event_count)

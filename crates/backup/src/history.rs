@@ -5,13 +5,10 @@
 //! writes at bootstrap, such as its membership.
 
 use jiff::Timestamp;
-use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::format::unique::PASSES_TYPE;
-use phalanx_actors::format::version::SHAPES_TYPE;
+use phalanx_actors::hidden::Begins;
 use phalanx_base::settings::Settings;
 use phalanx_base::timeline;
-use phalanx_cluster::membership::members::Members;
 use phalanx_journal::Journal;
 
 use super::error::BackupError;
@@ -114,7 +111,8 @@ async fn is_followed(source: &SourceFolder) -> Result<bool, BackupError> {
 }
 
 fn is_bootstrap_record(record: &Record) -> bool {
-    [Members::TYPE, SHAPES_TYPE, PASSES_TYPE].contains(&record.stream.aggregate_type())
+    let kind = record.stream.hidden_type();
+    kind.is_some_and(|it| it.begins == Begins::AtBootstrap)
 }
 
 /// The store's other timelines that still have objects or old object versions.

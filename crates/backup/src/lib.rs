@@ -44,7 +44,6 @@ pub use self::catalog::{Target, is_point_name};
 pub use self::cut::{Cut, LeftOut, Progress};
 pub use self::erasure::{ErasureReport, KeptRecord, Remains, TakenValue, erased_beyond};
 pub use self::error::BackupError;
-pub use self::follower::MOVED_TYPES;
 pub use self::history::{Leftovers, Survey, refuse_older_directory, stored_positions, survey};
 pub use self::import::{Imported, import, types_of_first_runtime};
 pub use self::objects::Point;

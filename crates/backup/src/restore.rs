@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
-use phalanx_actors::format::phase::PHASE_TYPE;
+use phalanx_actors::format::effects::{self, Update};
 use phalanx_actors::format::record::{Draft, Record};
+use phalanx_actors::hidden::{BOOKKEEPING_TYPE, PHASE_TYPE};
 use phalanx_actors::layout::{Boundaries, Layout, describe};
 use phalanx_actors::names::{InvalidId, ShardId, StreamName};
 use phalanx_base::settings::Settings;

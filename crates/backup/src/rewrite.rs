@@ -1,19 +1,14 @@
 //! Decides where a record belongs in another layout, and changes its position or stream. Its events, time and
 //! idempotency key stay the same. Restores and standbys share these rules.
 
-use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec::{self, CodecError, HEADER_LEN, ValueType};
-use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
-use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
-use phalanx_actors::format::phase::PHASE_TYPE;
+use phalanx_actors::format::effects::{self, Update};
 use phalanx_actors::format::record::{Record, RecordHead};
 use phalanx_actors::format::retries::Retry;
 use phalanx_actors::format::{calls, group};
+use phalanx_actors::hidden::{BOOKKEEPING_TYPE, Copying};
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_base::timeline::GAP_TYPE;
-use phalanx_cluster::membership::members::Members;
-use phalanx_outbox::restore::STREAM_TYPE as OUTBOX_TYPE;
 
 /// Where a record belongs in a new layout.
 #[derive(Debug)]
@@ -31,14 +26,8 @@ pub(super) enum Placement {
 
 /// Decides where a record belongs in `layout`. Call [`follow_aggregate`] first.
 pub(super) fn place(record: &Record, layout: &Layout) -> Result<Placement, CodecError> {
-    let local = [
-        Members::TYPE,
-        GAP_TYPE,
-        OUTBOX_TYPE,
-        PURGE_REQUEST_TYPE,
-        PHASE_TYPE,
-    ];
-    if local.contains(&record.stream.aggregate_type()) {
+    let kind = record.stream.hidden_type();
+    if kind.is_some_and(|it| it.copying != Copying::Moved) {
         return Ok(Placement::Local);
     }
     let participants = group::participants(record)?;

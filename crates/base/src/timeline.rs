@@ -18,6 +18,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
+use phalanx_actors::hidden::GAP_TYPE;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 
@@ -26,9 +27,6 @@ use self::role::SharedRole;
 pub use self::role::{ClusterRole, Mode, STANDBY_GAP};
 use crate::cluster_facts::KnownFacts;
 use crate::util::files::{open_and_restore, replace_with_backup};
-
-/// The aggregate type of gap records, which occupy log positions but hold no events.
-pub const GAP_TYPE: &str = "_timeline";
 
 /// Gap records fill log positions that hold no events. Their stream id starts with this prefix if they replace records
 /// that a restore omitted.

@@ -9,6 +9,8 @@ pub mod api;
 #[doc(hidden)]
 pub mod format;
 #[doc(hidden)]
+pub mod hidden;
+#[doc(hidden)]
 pub mod replay;
 #[doc(hidden)]
 pub mod views;

@@ -11,7 +11,7 @@ import { shortcutOf } from "./shortcuts.js";
 /** @typedef {{name: string, body: string}} Command */
 /** @typedef {{type: string, command: Command, field?: string | null}} Made The node fills in a reply's `field`. */
 
-/** The type to which a call is sent. Must match `crates/core/src/format/calls.rs`. */
+/** The type to which a call is sent. Must match `crates/core/src/hidden.rs`. */
 export const CALL_TYPE = "_call";
 
 /**

@@ -14,7 +14,8 @@ use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure::Purge;
 use phalanx_actors::format::erasure::claims::{ClaimPurge, mark};
 use phalanx_actors::format::record::Record;
-use phalanx_actors::format::unique::{self, PASSES_TYPE, UNIQUE_TYPE};
+use phalanx_actors::format::unique;
+use phalanx_actors::hidden::{self, PASSES_TYPE, UNIQUE_TYPE};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::fold;
 use phalanx_actors::replay::ports::JournalError;
@@ -45,7 +46,7 @@ pub(super) async fn everywhere(
     streams: &[StreamName],
 ) -> Result<Vec<Position>, Failure> {
     let mut targets = streams.to_vec();
-    targets.retain(|it| !it.aggregate_type().starts_with('_'));
+    targets.retain(|it| !it.is_hidden());
     if targets.is_empty() {
         return Ok(Vec::new());
     }
@@ -68,8 +69,12 @@ pub(super) async fn in_shard(
 ) -> Result<Option<u64>, Failure> {
     let (journal, shard) = (&service.journal, leadership.shard());
     let has_claims = journal.read_blocking(move |it| {
-        let has = |kind| it.has_rows_of(shard, kind);
-        Ok::<_, JournalError>(has(Claim::TYPE)? || has(UNIQUE_TYPE)? || has(PASSES_TYPE)?)
+        for kind in hidden::TYPES {
+            if kind.erasure.leaves_gaps() && it.has_rows_of(shard, kind.name)? {
+                return Ok(true);
+            }
+        }
+        Ok::<_, JournalError>(false)
     });
     if has_claims.await.map_err(unreadable)? {
         let mut kept = service.scans(shard)?.mentions.lock().await;

@@ -4,7 +4,7 @@
 //! for it, and its records in claims, are never listed later than the aggregate itself.
 
 use phalanx_actors::format::erasure::MAX_PURGE_STREAMS;
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;

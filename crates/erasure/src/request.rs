@@ -4,8 +4,7 @@
 //! status of an erased aggregate is not read from here, but queried from the members, because a member may come back
 //! with unpurged data after a purge has ended.
 
-use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::{PURGE_REQUEST_TYPE, SCHEDULE_TYPE};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold::{self, Bound};
 use phalanx_actors::request::{Answer, Failure, Precondition};

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
+use phalanx_actors::format::schedule_id;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::fold::{self, Bound};
 use phalanx_actors::request::{Answer, CommandRequest, Failure};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::format::effects;
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::request::Failure;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
+use phalanx_actors::hidden::CALL_TYPE;
 use phalanx_actors::modules::contracts::Kind;
 use phalanx_actors::modules::manifest::{AggregateManifest, Source, Variant};
 use phalanx_actors::runtime::types::TypeRegistry;

@@ -14,12 +14,12 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use phalanx_actors::Aggregate;
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::record::{
     Draft, FLAG_CREATED, FLAG_GENERATED_KEY, Record, RecordHead, RecordTrailer,
 };
+use phalanx_actors::hidden::OUTBOX_TYPE;
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{ShardId, StreamName};
 
@@ -35,9 +35,6 @@ use super::source_state;
 use super::store::{
     Changes, Content, LogEvent, OutboxLog, StoreError, encode, generation_of, stream_of,
 };
-
-/// The hidden type that holds everything about subscriptions.
-pub const STREAM_TYPE: &str = OutboxLog::TYPE;
 
 const PAUSE_REASON: &str = "restored from a backup";
 
@@ -135,7 +132,7 @@ impl Carryover {
             old.left_out.push(old.head + 1..record.first_position);
         }
         old.head = record.last_position();
-        if record.stream.aggregate_type() != STREAM_TYPE {
+        if record.stream.aggregate_type() != OUTBOX_TYPE {
             return Ok(());
         }
         let generation = generation_of(&record.stream).unwrap_or(0);
@@ -149,7 +146,7 @@ impl Carryover {
         Ok(())
     }
 
-    /// When resharding, tracks a record's new location. The caller must omit [`STREAM_TYPE`] records from the new
+    /// When resharding, tracks a record's new location. The caller must omit [`OUTBOX_TYPE`] records from the new
     /// shards.
     pub fn moved(
         &mut self,
@@ -158,7 +155,7 @@ impl Carryover {
         new_shard: ShardId,
         new_position: u64,
     ) -> Result<(), CarryoverError> {
-        if record.stream.aggregate_type().starts_with('_') {
+        if record.stream.is_hidden() {
             return Ok(());
         }
         let moves = match &mut self.moves {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::record::{Record, RecordView};
+use phalanx_actors::hidden::OUTBOX_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold;
 use phalanx_actors::replay::ports::{self, Journal, JournalError};
@@ -49,7 +50,7 @@ pub enum LogRejection {
 }
 
 impl Aggregate for OutboxLog {
-    const TYPE: &'static str = "_outbox";
+    const TYPE: &'static str = OUTBOX_TYPE;
     const DESCRIPTION: &'static str = "Subscriptions, their checkpoints and their dead letters.";
 
     type State = ();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use phalanx_actors::format::catalog::Catalog;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::record::{Record, RecordView};
-use phalanx_actors::format::version::SHAPES_TYPE;
+use phalanx_actors::hidden::SHAPES_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::fold;
 use phalanx_actors::request::{Answer, Failure, FailureKind, Precondition};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use harness::wait;
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Precondition};
 use phalanx_cluster::effects::schedule::{ScheduledCommand, When};

@@ -15,7 +15,7 @@ use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
 use phalanx_actors::format::erasure::claims::{is_sparse, is_void};
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Record, RecordView, hash_key};
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_journal::LogEntry;
 

@@ -11,7 +11,8 @@ use phalanx_actors::format::group;
 use phalanx_actors::format::record::{
     FLAG_GENERATED_KEY, FLAG_LASTING_KEY, Record, RecordView, hash_key,
 };
-use phalanx_actors::format::unique::{ClaimChange, UNIQUE_TYPE, change_of};
+use phalanx_actors::format::unique::{ClaimChange, change_of};
+use phalanx_actors::hidden::UNIQUE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_journal::LogEntry;
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use harness::backup::{file_url, segments};
 use phalanx::settings::Settings;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::format::unique::UNIQUE_TYPE;
+use phalanx_actors::hidden::UNIQUE_TYPE;
 use phalanx_backup::{Cut, Store, Target};
 use phalanx_base::timeline::left_out_records;
 use serde_json::json;

@@ -3,12 +3,12 @@
 use jiff::Timestamp;
 
 use super::message::Key;
-use super::room::{Space, check_room};
+use super::room::check_room;
 use crate::api::names::StreamName;
 use crate::api::request::{EventView, Failure, FailureKind, Origin};
 use crate::format::codec::CodecError;
 use crate::format::effects::transactions::receipt_fingerprint;
-use crate::format::effects::{self, BOOKKEEPING_TYPE, Section, StepId};
+use crate::format::effects::{self, Section, StepId};
 use crate::format::group::{Header, Item};
 use crate::format::idempotency::Fingerprint;
 use crate::format::lasting::{Cause, Receipt};
@@ -18,6 +18,7 @@ use crate::format::record::{
     hash_key,
 };
 use crate::format::state_hash::StateHash;
+use crate::hidden::{BOOKKEEPING_TYPE, Space};
 use crate::runtime::sequencer::NewRecord;
 use crate::runtime::shard_term::ShardTerm;
 

@@ -1,39 +1,13 @@
 //! Checks that a record may be stored now: there is disk space, and the disk keeps up with writes.
 
-use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
-use crate::format::schedule_id::SCHEDULE_TYPE;
+use crate::hidden::Space;
 use crate::replay::ports::DiskSpace;
 use crate::runtime::shard_term::ShardTerm;
-
-/// The hidden aggregate type for cluster membership.
-pub(crate) const MEMBERS_TYPE: &str = "_members";
 
 /// A [`Space::Reserve`] record is refused when free space falls below a quarter of the disk reserve, or below
 /// this many bytes, whichever is less.
 const MAX_FLOOR_BYTES: u64 = 64 << 20;
-
-/// The disk space that a record may use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Space {
-    /// The record is refused if free space is below the disk reserve (`journal.reserve_free_bytes`).
-    Ordinary,
-    /// The record may use most of the disk reserve. This is for records that complete pending work or remove data.
-    Reserve,
-    /// The record may use all free space. This is for the few operator commands that add capacity or pause effects.
-    All,
-}
-
-impl Space {
-    /// Determines how much of the disk the events of this command may use.
-    pub(crate) fn of(stream: &StreamName, command: &str) -> Self {
-        match (stream.aggregate_type(), command) {
-            (MEMBERS_TYPE, _) => Self::All,
-            ("_audit" | "_outbox", _) | (SCHEDULE_TYPE, "Cancel") => Self::Reserve,
-            _ => Self::Ordinary,
-        }
-    }
-}
 
 fn check_space(term: &ShardTerm, space: Space) -> Result<(), Failure> {
     let journal = &term.services().journal;

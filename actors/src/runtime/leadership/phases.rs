@@ -7,11 +7,11 @@ use crate::api::aggregate::{Aggregate, Context};
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Failure, FailureKind};
 use crate::format::group::Tracker;
-use crate::format::phase::{self, Mark, PHASE_TYPE, Phase, PhaseChange, PhaseEvent};
+use crate::format::phase::{self, Mark, Phase, PhaseChange, PhaseEvent};
 use crate::format::record::{Draft, Record};
-use crate::runtime::actor::room::{MEMBERS_TYPE, Space, check_room};
+use crate::hidden::{Copying, PHASE_TYPE, Reads, Space};
+use crate::runtime::actor::room::check_room;
 use crate::runtime::sequencer::NewRecord;
-use crate::runtime::shard_term::phase::READ_ON_STANDBY;
 use crate::runtime::types::AnswerReceiver;
 
 impl Leadership {
@@ -119,7 +119,8 @@ impl Leadership {
             let mark = phase::record(&stream, after + 1, time_us, PhaseEvent::Marked { content });
             let ends_term = records
                 .iter()
-                .any(|it| READ_ON_STANDBY.contains(&it.stream.aggregate_type()));
+                .filter_map(|it| it.stream.hidden_type())
+                .any(|it| it.reads == Reads::Standby);
             let receiver = self.append(records, mark.map_err(internal)?, ends_term)?;
             self.indexed_after(receiver).await.map_err(into_retryable)?;
             *newest = self.read_mark(&stream, after + 1).await?;
@@ -212,10 +213,12 @@ fn without_position(record: Record) -> NewRecord {
 fn check_batch(records: &[Record]) -> Result<(), Failure> {
     let mut group = Tracker::default();
     for record in records {
-        let kind = record.stream.aggregate_type();
-        if kind == PHASE_TYPE || kind == MEMBERS_TYPE {
+        if let Some(kind) = record.stream.hidden_type()
+            && kind.copying == Copying::Own
+        {
             return Err(internal(format!(
-                "a standby cannot copy records of the internal type {kind}"
+                "a standby cannot copy records of the internal type {}",
+                kind.name
             )));
         }
         group.push(record);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{CommandModel, shutting_down};
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
-use crate::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
+use crate::hidden::{self, PASSES_TYPE, UNIQUE_TYPE};
 use crate::runtime::activations::queue::ActivationPermit;
 use crate::runtime::admission::{Access, Permit};
 use crate::runtime::sequencer::Reply;
@@ -24,7 +24,7 @@ const PASSIVATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// these streams must not be blocked by a limit that the waiting commands can exhaust.
 fn enforces_uniqueness(stream: &StreamName) -> bool {
     // Check the first byte before splitting the name, because this runs for every request.
-    stream.as_str().starts_with('_') && matches!(stream.aggregate_type(), UNIQUE_TYPE | PASSES_TYPE)
+    stream.is_hidden() && matches!(stream.aggregate_type(), UNIQUE_TYPE | PASSES_TYPE)
 }
 
 /// A request that may enter its aggregate's mailbox.
@@ -186,7 +186,7 @@ impl CommandModel {
             Some(erased) => Cow::Borrowed(erased),
             None => Cow::Owned(self.deployed(name, stream)?),
         };
-        if !name.starts_with('_') {
+        if !hidden::is_hidden(name) {
             self.0.types.shapes().check()?;
         }
         Ok(erased)

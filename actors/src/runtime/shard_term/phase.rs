@@ -8,16 +8,9 @@ use super::Services;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::Failure;
 use crate::format::codec::CodecError;
-use crate::format::modules::MODULES_TYPE;
 use crate::format::phase::{Phase, phase_of};
-use crate::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
-use crate::format::version::SHAPES_TYPE;
-use crate::runtime::actor::room::MEMBERS_TYPE;
+use crate::hidden::Reads;
 use crate::runtime::admission::Access;
-
-/// The aggregate types that a standby may load while it copies their records. Copying bypasses the actors, so
-/// their states go stale. A batch with a record of such a type must therefore end the term, which stops them.
-pub(crate) const READ_ON_STANDBY: [&str; 3] = [MODULES_TYPE, SHAPES_TYPE, PASSES_TYPE];
 
 /// The shard's `Phase` during one leader term. It is constant, because a phase change ends the term.
 #[derive(Debug)]
@@ -86,22 +79,24 @@ impl TermPhase {
     /// Fails unless the request may reach the stream's actor.
     #[inline]
     pub(crate) fn admit(&self, stream: &StreamName, access: Access) -> Result<(), Failure> {
-        if self.current.is_serving() || self.exempts(stream.aggregate_type(), access) {
+        if self.current.is_serving() || self.exempts(stream, access) {
             return Ok(());
         }
         self.require_serving()
     }
 
     #[cold]
-    fn exempts(&self, kind: &str, access: Access) -> bool {
+    fn exempts(&self, stream: &StreamName, access: Access) -> bool {
+        let reads = match stream.hidden_type() {
+            Some(it) => it.reads,
+            None if stream.is_hidden() => Reads::Sealed,
+            None => Reads::Serving,
+        };
         match (&self.current, access) {
             (Phase::Unfounded, _) => false,
-            (_, Access::Write) => kind == MEMBERS_TYPE,
-            (Phase::Standby(_), Access::Read | Access::Lookup) => {
-                kind == MEMBERS_TYPE || READ_ON_STANDBY.contains(&kind)
-            }
-            // A client's lookup of a unique value begins at its claim, and is a fresh read.
-            (_, Access::Read | Access::Lookup) => kind.starts_with('_') && kind != UNIQUE_TYPE,
+            (_, Access::Write) => reads == Reads::Always,
+            (Phase::Standby(_), Access::Read | Access::Lookup) => reads >= Reads::Standby,
+            (_, Access::Read | Access::Lookup) => reads >= Reads::Sealed,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::TypeRegistry;
 use crate::format::effects::Delivery;
-use crate::format::schedule_id::SCHEDULE_TYPE;
+use crate::hidden::SCHEDULE_TYPE;
 
 /// Stands for the program. No module has this name.
 const PROGRAM: &str = "";

@@ -5,9 +5,10 @@ use std::fmt::{self, Write as _};
 use std::ops::RangeInclusive;
 
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE};
+use phalanx_actors::format::effects;
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::hidden::BOOKKEEPING_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_base::timeline;
 use serde::Serialize;

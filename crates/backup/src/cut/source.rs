@@ -5,13 +5,11 @@
 
 use std::collections::VecDeque;
 
-use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::group::Tracker;
-use phalanx_actors::format::phase::PHASE_TYPE;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::hidden::Copying;
 use phalanx_actors::names::ShardId;
 use phalanx_base::timeline;
-use phalanx_cluster::membership::members::Members;
 
 use super::left_out::LeftOut;
 use super::{Bounds, visible_events};
@@ -195,7 +193,9 @@ impl Source {
             // Shards are merged in time order. Ignore this record's timestamp, which would delay the records after it.
             // Add 1, so that the merge alternates between the shards that are past the restore target.
             self.merged_us.saturating_add(1)
-        } else if [PHASE_TYPE, Members::TYPE].contains(&record.stream.aggregate_type()) {
+        } else if let Some(kind) = record.stream.hidden_type()
+            && kind.copying == Copying::Own
+        {
             // A standby writes its own phase and membership records among the older records that it copies.
             // Ignore their timestamps, which would delay the copied records.
             self.merged_us

@@ -11,6 +11,7 @@ use phalanx_actors::format::record::{
     Draft, FLAG_EFFECTS, FLAG_GENERATED_KEY, Record, RecordHead, RecordView,
 };
 use phalanx_actors::format::{erasure, group};
+use phalanx_actors::hidden::PHASE_TYPE;
 use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_base::settings::{BackupSettings, Settings};
@@ -342,7 +343,7 @@ async fn a_group_that_lacks_a_member_is_not_written() {
 
 #[tokio::test]
 async fn a_standbys_own_records_do_not_delay_the_older_ones_after_them() {
-    for (kind, id) in [(phase::PHASE_TYPE, "mark.0"), ("_members", "cluster")] {
+    for (kind, id) in [(PHASE_TYPE, "mark.0"), ("_members", "cluster")] {
         let (mut first, mut second) = (Log::default(), Log::default());
         first.command("a", 1);
         first.event(&StreamName::new(kind, id).unwrap(), 100);

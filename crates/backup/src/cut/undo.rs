@@ -9,14 +9,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use phalanx_actors::Aggregate as _;
 use phalanx_actors::effects::claims::{Claim, ClaimEvent};
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE};
+use phalanx_actors::format::effects;
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Record, RecordView};
-use phalanx_actors::format::unique::{ClaimChange, UNIQUE_TYPE, UniqueClaim};
+use phalanx_actors::format::unique::{ClaimChange, UniqueClaim};
+use phalanx_actors::hidden::{BOOKKEEPING_TYPE, UNIQUE_TYPE};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::fold;
 
@@ -189,12 +189,12 @@ impl Undo {
         branch: Option<&Branch>,
     ) -> Result<(), CodecError> {
         let stream = &record.stream;
-        let former_holders: Vec<&StreamName> = match stream.aggregate_type() {
-            UNIQUE_TYPE | Claim::TYPE => {
+        let former_holders: Vec<&StreamName> = match erasure::claims::is_claim(stream) {
+            true => {
                 let tombstones = dependencies.iter().filter_map(|it| self.tombstones.get(it));
                 tombstones.collect()
             }
-            _ => Vec::new(),
+            false => Vec::new(),
         };
         if !former_holders.is_empty() || self.holders.contains_key(stream) {
             self.holders.insert(stream.clone(), holders(record)?);

@@ -185,7 +185,7 @@ pub async fn erased_beyond(
 }
 
 pub(crate) fn is_visible(stream: &StreamName) -> bool {
-    !stream.as_str().starts_with('_')
+    !stream.is_hidden()
 }
 
 /// The erasures that apply to every restore of a timeline: its own and other timelines'.

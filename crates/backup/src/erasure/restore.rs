@@ -14,12 +14,13 @@ use phalanx_actors::effects::claims::{Claim, ClaimEvent};
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::{
-    self, Action, BOOKKEEPING_TYPE, Change, Delivery, EffectId, StoredEffect, Update,
+    self, Action, Change, Delivery, EffectId, StoredEffect, Update,
 };
 use phalanx_actors::format::erasure::{self, ERASE_COMMAND};
 use phalanx_actors::format::record::{
     Draft, FLAG_GENERATED_KEY, Record, RecordHead, RecordTrailer, RecordView,
 };
+use phalanx_actors::hidden::BOOKKEEPING_TYPE;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::fold;
 

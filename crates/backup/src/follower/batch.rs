@@ -4,15 +4,18 @@ use std::mem;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
-use phalanx_actors::format::erasure::{self, PURGE_REQUEST_TYPE, Purge};
-use phalanx_actors::format::modules::{self, MODULES_TYPE};
-use phalanx_actors::format::phase::{self, PHASE_TYPE, Phase};
+use phalanx_actors::format::effects::{self, Update};
+use phalanx_actors::format::erasure::{self, Purge};
+use phalanx_actors::format::modules;
+use phalanx_actors::format::phase::{self, Phase};
 use phalanx_actors::format::record::{Draft, Record};
+use phalanx_actors::hidden::{
+    BOOKKEEPING_TYPE, GAP_TYPE, MODULES_TYPE, OUTBOX_TYPE, PHASE_TYPE, PURGE_REQUEST_TYPE,
+};
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_base::timeline::{self, GAP_TYPE};
-use phalanx_outbox::restore::{Mirror, STREAM_TYPE as OUTBOX_TYPE};
+use phalanx_base::timeline;
+use phalanx_outbox::restore::Mirror;
 
 use super::error::CopyError;
 use super::mark::{Move, Seal, State};

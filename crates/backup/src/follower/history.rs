@@ -4,7 +4,8 @@
 //! id of the whole history would not do, because a disk snapshot keeps it.
 
 use futures_util::future::try_join_all;
-use phalanx_actors::format::phase::{self, Origin, PHASE_TYPE, Phase};
+use phalanx_actors::format::phase::{self, Origin, Phase};
+use phalanx_actors::hidden::PHASE_TYPE;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_base::timeline::is_gap;
 

@@ -35,7 +35,6 @@ pub(crate) use self::history::{LastCopied, first_copied};
 use self::logs::Logs;
 pub(crate) use self::mark::Ending;
 use self::plan::Plan;
-pub use self::rounds::MOVED_TYPES;
 use self::rounds::Rounds;
 pub(crate) use self::service::serve;
 use crate::store::Store;

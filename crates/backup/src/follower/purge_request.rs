@@ -2,10 +2,10 @@
 //! into a standby position, so it is written only when the standby is promoted.
 
 use phalanx_actors::format::codec::{self, CodecError};
-use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
 use phalanx_actors::format::record::{
     Draft, FLAG_CREATED, FLAG_GENERATED_KEY, Record, RecordHead, RecordView,
 };
+use phalanx_actors::hidden::PURGE_REQUEST_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use serde::{Deserialize, Serialize};
 

@@ -2,17 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use phalanx_actors::Aggregate as _;
-use phalanx_actors::effects::claims::Claim;
-use phalanx_actors::format::calls::CALL_TYPE;
-use phalanx_actors::format::effects::BOOKKEEPING_TYPE;
-use phalanx_actors::format::modules::{self, MODULES_TYPE};
+use phalanx_actors::format::modules;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::format::retries::RETRIES_TYPE;
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
-use phalanx_actors::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
-use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::format::{erasure, group};
+use phalanx_actors::hidden::{self, MODULES_TYPE};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 
 use super::batch::Batch;
@@ -23,20 +16,6 @@ use super::plan::Plan;
 use crate::cut::Cut;
 use crate::rewrite::{self, Placement};
 
-/// The hidden aggregate types that a standby can assign to shards by the usual rules. They are listed explicitly,
-/// because a type added by a newer release may need a rule of its own.
-pub const MOVED_TYPES: [&str; 10] = [
-    "_audit",
-    BOOKKEEPING_TYPE,
-    CALL_TYPE,
-    Claim::TYPE,
-    MODULES_TYPE,
-    PASSES_TYPE,
-    RETRIES_TYPE,
-    SCHEDULE_TYPE,
-    SHAPES_TYPE,
-    UNIQUE_TYPE,
-];
 /// How many transactions or single records are rewritten before yielding to other tasks.
 const GROUPS_PER_YIELD: u64 = 256;
 
@@ -199,7 +178,7 @@ impl Rounds {
             return Ok(Placement::Local);
         }
         match rewrite::place(record, &self.plan.layout)? {
-            Placement::Shard(_) if kind.starts_with('_') && !MOVED_TYPES.contains(&kind) => {
+            Placement::Shard(_) if record.stream.is_hidden() && hidden::find(kind).is_none() => {
                 let kind = kind.to_owned();
                 Err(CopyError::UnknownType { position, kind })
             }

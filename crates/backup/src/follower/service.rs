@@ -8,7 +8,7 @@ use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::format::phase::Mark;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::format::retries::RETRIES_TYPE;
+use phalanx_actors::hidden::RETRIES_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;

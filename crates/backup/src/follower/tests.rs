@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, EffectId, Update};
+use phalanx_actors::format::effects::{self, EffectId, Update};
 use phalanx_actors::format::modules::{self, Content};
 use phalanx_actors::format::phase::{self, Mark, Origin, Phase};
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
 use phalanx_actors::format::{codec, erasure, group};
+use phalanx_actors::hidden::{BOOKKEEPING_TYPE, MODULES_TYPE};
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_base::settings::BackupSettings;
@@ -318,7 +319,7 @@ async fn a_shards_own_records_are_divided_among_its_children() {
     let draft = erasure::purge_record(&bookkeeping(), 2, 1, &accounts.to_vec().into(), vec![]);
     pair.push(0, draft.unwrap());
     for id in ["marker.0", "marker.1"] {
-        let stream = StreamName::new(modules::MODULES_TYPE, id).unwrap();
+        let stream = StreamName::new(MODULES_TYPE, id).unwrap();
         let draft = modules::first_record(&stream, Content::new(1, "x".to_owned()), 1);
         pair.push(0, draft.unwrap());
     }

@@ -10,7 +10,7 @@ use super::undeliverable::Undeliverable;
 /// Reports an effect's outcome. A rejection is a failure unless the source has asked to be told of it.
 pub(super) fn delivered(effect: &PendingEffect, outcome: &Outcome, is_repeated: bool) {
     // Such as the timer of a scheduled command, which only sets off the command's effect.
-    let is_internal = is_hidden(&effect.id.source) && is_hidden(&effect.delivery.target);
+    let is_internal = effect.id.source.is_hidden() && effect.delivery.target.is_hidden();
     if is_internal && outcome.refusal.is_none() {
         return;
     }
@@ -30,7 +30,7 @@ pub(super) fn delivered(effect: &PendingEffect, outcome: &Outcome, is_repeated: 
 
 /// Reports what an effect's source has made of the reply.
 pub(super) fn replied(source: &StreamName, command: &str, outcome: &Outcome) {
-    if !is_hidden(source) {
+    if !source.is_hidden() {
         activity::report(|| Activity {
             kind: "reply",
             subject: source.to_string(),
@@ -59,7 +59,7 @@ fn decision(outcome: &Outcome) -> String {
 
 fn describe(effect: &PendingEffect, outcome: String, is_failure: bool) -> Activity {
     let (source, delivery) = (&effect.id.source, &effect.delivery);
-    let subject = match is_hidden(&delivery.target) {
+    let subject = match delivery.target.is_hidden() {
         true => source,
         false => &delivery.target,
     };
@@ -71,14 +71,10 @@ fn describe(effect: &PendingEffect, outcome: String, is_failure: bool) -> Activi
         },
         subject: subject.to_string(),
         action: delivery.command.name.clone(),
-        outcome: match subject == source || is_hidden(source) {
+        outcome: match subject == source || source.is_hidden() {
             true => outcome,
             false => format!("{outcome} (from {source})"),
         },
         is_failure,
     }
-}
-
-fn is_hidden(stream: &StreamName) -> bool {
-    stream.aggregate_type().starts_with('_')
 }

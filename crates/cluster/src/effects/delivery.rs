@@ -348,7 +348,7 @@ impl Deliverer {
             filled(reply, outcome)
         };
         cause.position = outcome.position;
-        if !outcome.events.is_empty() && !delivery.target.aggregate_type().starts_with('_') {
+        if !outcome.events.is_empty() && !delivery.target.is_hidden() {
             cause.event_id = format!("{}/{}", delivery.target, outcome.sequence_number);
         }
         let key = effects::reply_key(&effect.key());

@@ -244,7 +244,7 @@ impl<'a> Walk<'a> {
     ) {
         let outcome = &mut self.outcome;
         // Skip hidden aggregates, since they appear in no view.
-        if !stream.aggregate_type().starts_with('_') {
+        if !stream.is_hidden() {
             let last = outcome.positions.entry(stream.shard_in(self.layout));
             let last = last.or_default();
             *last = position.max(*last);

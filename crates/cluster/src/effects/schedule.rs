@@ -16,7 +16,7 @@ use phalanx_actors::effects::Effects;
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{Delivery, JsonCommand};
 use phalanx_actors::format::record::{Record, RecordView};
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::{Journal, JournalError};

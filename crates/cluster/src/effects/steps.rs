@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use phalanx_actors::format::effects::{self, Change, PendingEffect};
 use phalanx_actors::format::lasting::Refusal;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::hidden;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
@@ -130,7 +131,7 @@ impl Saga {
 /// Whether a record begins a saga: one of its effects sends a command, and it either is the first record of its
 /// stream or is not a step of an earlier saga.
 pub fn begins_saga(record: &Record) -> bool {
-    if record.stream.aggregate_type().starts_with('_') {
+    if record.stream.is_hidden() {
         return false;
     }
     let Ok(section) = effects::section(record) else {
@@ -143,7 +144,7 @@ pub fn begins_saga(record: &Record) -> bool {
     // A command sent by a timer or a schedule is not a step of an earlier saga. Like a client's command, it can
     // begin a new one.
     let is_step = (section.cause)
-        .is_some_and(|cause| cause.timer_due_us.is_none() && !cause.event_id.starts_with('_'));
+        .is_some_and(|cause| cause.timer_due_us.is_none() && !hidden::is_hidden(&cause.event_id));
     sends && (!is_step || record.first_sequence == 1)
 }
 

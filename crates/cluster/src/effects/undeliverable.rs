@@ -2,7 +2,7 @@
 
 use phalanx_actors::evolution::{NEWER_BUILD, needs_newer_build};
 use phalanx_actors::format::effects::PendingEffect;
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::types::complaint;
 

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use phalanx_actors::hidden::MEMBERS_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::{Aggregate, Context};
 use phalanx_base::settings::values::roles::{self, Role};
@@ -230,7 +231,7 @@ pub enum MembersRejection {
 }
 
 impl Aggregate for Members {
-    const TYPE: &'static str = "_members";
+    const TYPE: &'static str = MEMBERS_TYPE;
     const DESCRIPTION: &'static str = "The members of the cluster.";
     const STATE_SCHEMA_VERSION: u16 = 2;
 

@@ -389,7 +389,7 @@ impl<'a> ForwardingAttempts<'a> {
 
     /// Whether this is a client's request rather than an internal one.
     fn is_client_request(&self) -> bool {
-        !self.stream.aggregate_type().starts_with('_')
+        !self.stream.is_hidden()
     }
 
     fn unknown_outcome(&mut self) {

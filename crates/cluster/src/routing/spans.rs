@@ -4,6 +4,7 @@
 //! A request without a `traceparent`, such as an internal one, starts no trace.
 
 use phalanx_actors::format::erasure::ERASED_CODE;
+use phalanx_actors::hidden;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, FailureKind};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
@@ -53,7 +54,7 @@ impl Router {
         )?;
         span.set("phalanx.aggregate.type", aggregate_type.to_owned());
         // Omit hidden aggregates' ids, which may derive from a request's body or headers.
-        if !aggregate_type.starts_with('_') {
+        if !hidden::is_hidden(aggregate_type) {
             span.set("phalanx.aggregate.id", stream.id().to_owned());
         }
         span.set("phalanx.shard", i64::from(stream.shard_in(self.layout())));

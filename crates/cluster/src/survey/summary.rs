@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::hidden;
 use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::StreamName;
 use schemars::JsonSchema;
@@ -61,7 +62,7 @@ impl TypeSummary {
         let mut counts: BTreeMap<(i64, &str), u64> = BTreeMap::new();
         for record in records {
             let (hour, kind) = (record.time_us / HOUR_US, record.stream.aggregate_type());
-            if !kind.starts_with('_') {
+            if !hidden::is_hidden(kind) {
                 *counts.entry((hour, kind)).or_default() += u64::from(record.event_count);
             }
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::format::phase::Promotion;
-use phalanx_actors::format::unique::PASSES_TYPE;
+use phalanx_actors::hidden::PASSES_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Answer, Failure, Precondition};
 use phalanx_actors::runtime::model::CommandModel;

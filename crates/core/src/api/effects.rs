@@ -36,6 +36,7 @@ use super::per_type;
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
 use crate::format::finite;
 use crate::format::variant::{self, exact, skipped};
+use crate::hidden;
 
 /// The maximum length of a timer's name, in bytes.
 pub const MAX_TIMER_NAME_BYTES: usize = 200;
@@ -199,7 +200,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
 
     fn deliver(&mut self, delivery: Result<Delivery, EffectError>) -> Replies<'_, 'a, A> {
         // The runtime's own types set timers to the times that clients ask for.
-        let doubts = self.now.as_second() >= REAL_CLOCK_FROM_S && !A::TYPE.starts_with('_');
+        let doubts = self.now.as_second() >= REAL_CLOCK_FROM_S && !hidden::is_hidden(A::TYPE);
         self.push(delivery.and_then(|delivery| match &delivery.timer {
             Some(timer) if doubts && DOUBTFUL_DUE_US.contains(&timer.due_us) => {
                 Err(EffectError::DoubtfulTime(timer.name.clone()))
@@ -376,7 +377,7 @@ fn is_public<A: Aggregate>(command: &str) -> bool {
         PublicCommands(public.copied().collect())
     });
     // Clients cannot reach the runtime's own types.
-    !A::TYPE.starts_with('_') && names.contains(&command)
+    !hidden::is_hidden(A::TYPE) && names.contains(&command)
 }
 
 type Hook<A> =

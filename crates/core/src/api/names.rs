@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::layout::Layout;
 use crate::format::{calls, modules, retries, schedule_id};
+use crate::hidden;
 
 /// A shard's number, from 0.
 pub type ShardId = u32;
@@ -208,7 +209,8 @@ pub fn is_valid_id(id: &str) -> bool {
 
 /// Whether `id` is valid for this type. Hidden types have their own sharding rules, so their ids may have no partition.
 fn is_valid_name(aggregate_type: &str, id: &str) -> bool {
-    is_valid_id(id) && !(aggregate_type.starts_with('_') && id.as_bytes().contains(&PARTITION_END))
+    is_valid_id(id)
+        && !(hidden::is_hidden(aggregate_type) && id.as_bytes().contains(&PARTITION_END))
 }
 
 /// The id does not have the allowed form.

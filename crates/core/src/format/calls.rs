@@ -15,9 +15,7 @@ use super::lasting::Cause;
 use super::record::{FLAG_EFFECTS, Record};
 use crate::api::layout::Layout;
 use crate::api::names::{InvalidId, StreamName, hash_name};
-
-/// The hidden type that stores the outcomes of calls.
-pub const CALL_TYPE: &str = "_call";
+use crate::hidden::CALL_TYPE;
 
 /// The hidden stream for `source`'s calls of this name. They all go to this one stream, which keeps them in order.
 ///

@@ -27,10 +27,7 @@ use super::record::{
 use crate::api::metadata::MetadataBuf;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::Precondition;
-
-/// The hidden aggregate type of receipts, [transaction](super::group) headers and updates to pending effects. Its
-/// streams are never loaded, and stay in the shard that wrote them regardless of their names' hashes.
-pub const BOOKKEEPING_TYPE: &str = "_effects";
+use crate::hidden::BOOKKEEPING_TYPE;
 
 /// A record's effects section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

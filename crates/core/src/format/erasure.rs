@@ -10,12 +10,10 @@ pub mod claims;
 mod dead_letters;
 
 use self::claims::{ClaimFilter, ClaimPurge};
-use self::dead_letters::OUTBOX_TYPE;
-use super::calls::{self, CALL_TYPE};
+use super::calls;
 use super::codec::{self, CodecError};
 use super::effects::{
-    self, Action, BOOKKEEPING_TYPE, BookkeepingEvent, EffectId, Section, StepId, StoredEffect,
-    Update,
+    self, Action, BookkeepingEvent, EffectId, Section, StepId, StoredEffect, Update,
 };
 use super::group;
 use super::lasting::Refusal;
@@ -25,6 +23,7 @@ use super::record::{
     flag_if,
 };
 use crate::api::names::{Position, StreamName};
+use crate::hidden::{CALL_TYPE, Erasure};
 
 /// The built-in command that erases an aggregate. Only effects and the node itself can send it.
 pub const ERASE_COMMAND: &str = "_erase";
@@ -40,8 +39,6 @@ pub const REFUSED_CODE: &str = "erasure-refused";
 pub const NOT_ERASABLE: &str = "aggregates of this type cannot be erased";
 /// The rejection of an effect that would erase an aggregate without events.
 pub const NOT_FOUND_CODE: &str = "aggregate-not-found";
-/// The hidden aggregate type whose state is the purge that is running in a shard.
-pub const PURGE_REQUEST_TYPE: &str = "_purge";
 /// The most streams that one purge record lists.
 pub const MAX_PURGE_STREAMS: usize = 256;
 /// The data format that has [shortened](is_shortened) records and [`ClaimPurge`]s. No purge is carried out below it.
@@ -247,12 +244,17 @@ pub fn redact(
     record: &Record,
     is_erased: &dyn Fn(&StreamName) -> bool,
 ) -> Result<Option<Record>, CodecError> {
-    let must_stub = match record.stream.aggregate_type() {
-        BOOKKEEPING_TYPE => return redact_bookkeeping(record, is_erased),
-        OUTBOX_TYPE => return dead_letters::redact(record, is_erased, true),
+    let erasure = record.stream.hidden_type().map(|it| it.erasure);
+    let must_stub = match erasure.unwrap_or(Erasure::Tombstone) {
+        Erasure::Bookkeeping => return redact_bookkeeping(record, is_erased),
+        Erasure::DeadLetters => return dead_letters::redact(record, is_erased, true),
         _ if is_shortened(record) => false,
-        CALL_TYPE => belongs_to_erased(&record.stream, &effects::section(record)?, is_erased),
-        _ => is_erased(&record.stream),
+        Erasure::WithCaller => {
+            belongs_to_erased(&record.stream, &effects::section(record)?, is_erased)
+        }
+        Erasure::Tombstone | Erasure::Never | Erasure::Claim | Erasure::Findings => {
+            is_erased(&record.stream)
+        }
     };
     must_stub.then(|| build_stub(record, true)).transpose()
 }
@@ -419,7 +421,7 @@ pub fn tombstone(
     Draft::build(&head, &events, trailer, None, Some((&section, None)))
 }
 
-/// Builds the record that tells every replica to carry out `purge`, as event `sequence` of a [`BOOKKEEPING_TYPE`] stream.
+/// Builds the record that tells every replica to carry out `purge`, as event `sequence` of a bookkeeping stream.
 /// A restore that includes this record must also include the positions in `outcomes`. The purge is encoded
 /// after the effects section and a `None` step id.
 ///

@@ -14,13 +14,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError};
-use super::effects::{self, BOOKKEEPING_TYPE, Section, StepId};
+use super::effects::{self, Section, StepId};
 use super::lasting::Receipt;
 use super::record::{
     Draft, EncodedEvents, FLAG_CREATED, FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordHead,
     RecordTrailer, RecordView, hash_key,
 };
 use crate::api::names::StreamName;
+use crate::hidden::BOOKKEEPING_TYPE;
 
 /// The flags of a transaction header. They tell it from other bookkeeping records: a receipt has `FLAG_LASTING_KEY` in
 /// addition, and an update to pending effects lacks [`FLAG_CREATED`].

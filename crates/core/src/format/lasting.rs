@@ -10,9 +10,10 @@
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::effects::{BOOKKEEPING_TYPE, JsonCommand};
+use super::effects::JsonCommand;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, CommandRequest, EventView, Failure, FailureKind};
+use crate::hidden::BOOKKEEPING_TYPE;
 
 /// The name of [`Refusal::command`].
 const REFUSE_COMMAND: &str = "_refuse";

@@ -22,10 +22,8 @@ use super::erasure;
 use super::record::{Draft, FLAG_CREATED, FLAG_GENERATED_KEY, Record, RecordHead, RecordView};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::names::{InvalidId, ShardId, StreamName, hash_name};
+use crate::hidden::MODULES_TYPE;
 use crate::replay::fold;
-
-/// The hidden type that holds the code of modules.
-pub const MODULES_TYPE: &str = "_modules";
 
 const EVENT_TAG: u8 = 0xFE;
 const HEAD_ID: &str = "code.head";

@@ -11,10 +11,8 @@ use super::record::{Record, RecordView};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::layout::Layout;
 use crate::api::names::StreamName;
+use crate::hidden::RETRIES_TYPE;
 use crate::replay::fold;
-
-/// The name of the hidden aggregate type that stores retries and skips.
-pub const RETRIES_TYPE: &str = "_retries";
 
 /// The command and the event of [`RetryLog`]. Stored: never reorder its variants or fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -14,9 +14,7 @@
 
 use crate::api::layout::Layout;
 use crate::api::names::{ShardId, StreamName, hash_name};
-
-/// The name of the hidden aggregate type that stores scheduled commands.
-pub const SCHEDULE_TYPE: &str = "_schedule";
+use crate::hidden::SCHEDULE_TYPE;
 
 const HASH_DIGITS: usize = 16;
 /// The length of `_schedule NUL <hash>-`, the start of a schedule's stream name.

@@ -12,12 +12,8 @@ use super::record::Record;
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::claims;
 use crate::api::names::{Position, ShardId, StreamName};
+use crate::hidden::UNIQUE_TYPE;
 use crate::replay::fold;
-
-/// The hidden type of unique-value claims.
-pub const UNIQUE_TYPE: &str = "_unique";
-/// The hidden type that tracks the backfill of claims for existing aggregates.
-pub const PASSES_TYPE: &str = "_unique_passes";
 
 /// The stream that tracks which aggregates may hold a unique value. Its id is a hash, so the stream does not reveal the
 /// value.

@@ -4,9 +4,6 @@ use super::effects::rejections;
 use super::record::Record;
 use super::{erasure, modules};
 
-/// The hidden type that holds the shapes of a cluster's events.
-pub const SHAPES_TYPE: &str = "_shapes";
-
 /// The format of the last release. Every member reads it, so a new directory starts there.
 pub const BASE: u32 = 6;
 /// The newest format that this release reads and writes.

@@ -84,7 +84,7 @@ async fn usable(
     };
     // For built-in aggregate types, snapshots of earlier binaries stay usable: the code of these types never
     // changes, and nothing refreshes their snapshots.
-    let is_own = stream.aggregate_type().starts_with('_');
+    let is_own = stream.is_hidden();
     match maker.max(rules.maker_of(&start.state)) {
         SnapshotOrigin::Running => return Ok(Some(start)),
         SnapshotOrigin::Earlier if is_own => {}

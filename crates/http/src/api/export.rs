@@ -13,6 +13,7 @@ use http::header::LINK;
 use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::hidden;
 use phalanx_actors::modules::RuleError;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::history::{EventForm, parts};
@@ -162,7 +163,7 @@ impl<'a> Exporter<'a> {
     /// Whether the stream's type is exported.
     pub fn includes(&self, stream: &StreamName) -> bool {
         let kind = stream.aggregate_type();
-        !kind.starts_with('_') && (self.wanted.is_empty() || self.wanted.contains(&kind))
+        !hidden::is_hidden(kind) && (self.wanted.is_empty() || self.wanted.contains(&kind))
     }
 }
 

@@ -11,10 +11,10 @@
 //! The index rows are derived from records. The progress is not, so it survives a rebuild of the index.
 //! Values are encoded by `effect_rows::seal`, which uses bincode: never reorder their fields.
 
-use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::format::erasure::{self, Purge};
 use phalanx_actors::format::record::{FLAG_EFFECTS, Record};
+use phalanx_actors::hidden::CALL_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use phalanx_actors::format::unique::PASSES_TYPE;
-use phalanx_actors::format::version::SHAPES_TYPE;
+use phalanx_actors::hidden::{Begins, MEMBERS_TYPE};
 use phalanx_actors::names::ShardId;
 use phalanx_base::util::files::replace_synced;
 
@@ -39,7 +38,10 @@ impl Journal {
             let mut payloads = entries.iter().map(|entry| &entry.payload);
             let has_record = payloads.any(|payload| match payload {
                 LogPayload::Records(records) => (records.iter()).any(|record| {
-                    ![SHAPES_TYPE, PASSES_TYPE].contains(&record.stream.aggregate_type())
+                    let kind = record.stream.hidden_type();
+                    !kind.is_some_and(|it| {
+                        it.begins == Begins::AtBootstrap && it.name != MEMBERS_TYPE
+                    })
                 }),
                 LogPayload::Other(_) => false,
             });

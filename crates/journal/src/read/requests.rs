@@ -5,7 +5,8 @@ use std::ops::ControlFlow;
 use jiff::Timestamp;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::format::record::{FLAG_LASTING_KEY, RecordView};
-use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
+use phalanx_actors::format::schedule_id;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
 

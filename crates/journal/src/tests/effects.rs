@@ -5,14 +5,15 @@ use std::fmt::Write as _;
 use jiff::Timestamp;
 use phalanx_actors::format::codec;
 use phalanx_actors::format::effects::{
-    self, Action, BOOKKEEPING_TYPE, Delivery, EffectId, Fill, JsonCommand, Reply, Section,
-    StoredEffect, Timer, Update,
+    self, Action, Delivery, EffectId, Fill, JsonCommand, Reply, Section, StoredEffect, Timer,
+    Update,
 };
 use phalanx_actors::format::group;
 use phalanx_actors::format::lasting::{Cause, Receipt, Refusal};
 use phalanx_actors::format::record::{
     Draft, FLAG_EFFECTS, FLAG_GENERATED_KEY, FLAG_LASTING_KEY, Record, RecordHead, hash_key,
 };
+use phalanx_actors::hidden::BOOKKEEPING_TYPE;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Precondition;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use phalanx_actors::format::codec::{self, ValueType};
-use phalanx_actors::format::effects::{Action, BOOKKEEPING_TYPE};
+use phalanx_actors::format::effects::Action;
 use phalanx_actors::format::erasure::{self, Purge, is_stub, is_tombstone};
 use phalanx_actors::format::record::{Draft, Record, RecordView, hash_key};
+use phalanx_actors::hidden::BOOKKEEPING_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed, FeedCursor, Journal as _};
 

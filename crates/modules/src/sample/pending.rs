@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::effects::Attempt;
-use phalanx_actors::format::calls::{CALL_TYPE, provider_key};
+use phalanx_actors::format::calls::provider_key;
 use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
+use phalanx_actors::hidden::{self, CALL_TYPE};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_answers::modules::ReasonCode;
@@ -89,7 +90,7 @@ impl Sampler<'_> {
     fn shown_id(&self, effect: &PendingEffect) -> String {
         let kind = effect.id.source.aggregate_type();
         let owner = self.next.aggregate(kind).map(|(owner, _)| owner);
-        match kind.starts_with('_') || owner.is_some_and(|it| self.next.is_deployed(it)) {
+        match hidden::is_hidden(kind) || owner.is_some_and(|it| self.next.is_deployed(it)) {
             true => effect.id.to_string(),
             false => format!("of an aggregate of `{kind}`"),
         }

@@ -131,7 +131,7 @@ async fn report_oldest_unread(feed: &dyn Feed, shard: ShardId, progress: &watch:
             return;
         };
         let mut records = records.iter();
-        let first = records.find(|it| !it.stream.aggregate_type().starts_with('_'));
+        let first = records.find(|it| !it.stream.is_hidden());
         oldest_us = first.map(|record| record.time_us);
         tokio::task::yield_now().await;
     }

@@ -8,7 +8,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use phalanx_actors::format::phase::{self, PHASE_TYPE};
+use phalanx_actors::format::phase;
+use phalanx_actors::hidden::{self, PHASE_TYPE};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_base::timeline::{STANDBY_GAP, record_at};
@@ -53,7 +54,7 @@ async fn progress_at(feed: &dyn Feed, shard: ShardId, mut position: u64) -> Opti
         feed.wait_committed(shard, position - 1).await;
         let record = record_at(feed, shard, position).await.ok()??;
         let kind = record.stream.aggregate_type();
-        if kind == PHASE_TYPE || !kind.starts_with('_') {
+        if kind == PHASE_TYPE || !hidden::is_hidden(kind) {
             return phase::copy_progress(&record);
         }
         // Skip internal records, such as the membership changes that a standby writes between batches.

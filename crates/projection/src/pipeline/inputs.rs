@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::format::retries::RETRIES_TYPE;
+use phalanx_actors::hidden::RETRIES_TYPE;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::views::ProjectionDefinition;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::hidden;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::views::ProjectionDefinition;
 use serde::{Deserialize, Serialize};
@@ -76,7 +77,7 @@ impl Purges {
             for stream in &purge.streams {
                 let kind = stream.aggregate_type();
                 // No projection subscribes to a hidden type.
-                if !kind.starts_with('_') {
+                if !hidden::is_hidden(kind) {
                     let of_type = found.by_type.entry(kind.to_owned()).or_default();
                     of_type.raise(shard, record.last_position());
                 }

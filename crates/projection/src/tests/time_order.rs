@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use phalanx_actors::format::phase::{
-    Origin, PHASE_TYPE, Phase, PhaseEvent, Promotion, change_record,
-};
+use phalanx_actors::format::phase::{Origin, Phase, PhaseEvent, Promotion, change_record};
 use phalanx_actors::format::record::{Draft, Record};
+use phalanx_actors::hidden::PHASE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};

@@ -6,10 +6,11 @@ use crate::api::request::{Answer, Failure, FailureKind};
 use crate::format::effects::Section;
 use crate::format::erasure::{NOT_ERASABLE, NOT_FOUND_CODE, REFUSED_CODE, tombstone_events};
 use crate::format::lasting::Refusal;
+use crate::hidden::Space;
 use crate::runtime::actor::erased::tombstone_event;
 use crate::runtime::actor::message::Key;
 use crate::runtime::actor::request::{Content, Request};
-use crate::runtime::actor::room::{Space, check_room};
+use crate::runtime::actor::room::check_room;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::Decider;
 

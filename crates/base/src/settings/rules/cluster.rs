@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use phalanx_actors::hidden;
 use phalanx_actors::layout::Boundaries;
 
 use super::{Violation, is_name};
@@ -28,7 +29,7 @@ pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
 pub(crate) fn check_boundaries(boundaries: &Boundaries, found: &mut Vec<Violation>) {
     const FORM: &str = "1 to 64 characters of a-z 0-9 _, not starting with _";
     let is_valid = |text: &str| {
-        !text.starts_with('_') && is_name(text, |it| matches!(it, 'a'..='z' | '0'..='9' | '_'))
+        !hidden::is_hidden(text) && is_name(text, |it| matches!(it, 'a'..='z' | '0'..='9' | '_'))
     };
     let mut owners = HashMap::new();
     for (name, types) in boundaries {

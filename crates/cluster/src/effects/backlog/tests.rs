@@ -1,5 +1,5 @@
 use phalanx_actors::format::effects::{Delivery, JsonCommand, Timer};
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::StreamName;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::format::lasting::{Outcome, Refusal};
+use phalanx_actors::hidden::CALL_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::leadership::BookkeepingRejection;

@@ -7,7 +7,7 @@
 use phalanx_actors::format::effects::PendingEffect;
 use phalanx_actors::format::erasure::{ERASE_COMMAND, REFUSED_CODE};
 use phalanx_actors::format::lasting::Refusal;
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::{Failure, FailureKind};

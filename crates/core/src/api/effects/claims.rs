@@ -6,6 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::names::StreamName;
+use crate::hidden::CLAIM_TYPE;
 
 /// The id of a value's claim. Hashing makes any value a valid id, and keeps it out of logs.
 #[doc(hidden)]
@@ -82,7 +83,7 @@ pub enum ClaimRejection {
 }
 
 impl Aggregate for Claim {
-    const TYPE: &'static str = "_claim";
+    const TYPE: &'static str = CLAIM_TYPE;
     const DESCRIPTION: &'static str = "A value that only one aggregate may hold.";
 
     type State = ClaimState;

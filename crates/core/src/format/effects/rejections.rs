@@ -82,11 +82,10 @@ pub(in crate::format) fn needs_format(record: &Record) -> bool {
 mod tests {
     use super::*;
     use crate::api::names::StreamName;
-    use crate::format::effects::{
-        BOOKKEEPING_TYPE, EffectId, Section, bookkeeping_events, update_head,
-    };
+    use crate::format::effects::{EffectId, Section, bookkeeping_events, update_head};
     use crate::format::record::{Draft, RecordTrailer};
     use crate::format::{codec, version};
+    use crate::hidden::BOOKKEEPING_TYPE;
 
     fn required(section: &Section) -> u32 {
         let stream = StreamName::new(BOOKKEEPING_TYPE, "0.0").unwrap();

@@ -11,8 +11,6 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 use super::{REDACTED_BOOKKEEPING, noted_length, rewrite, short_head};
-use crate::api::aggregate::Aggregate as _;
-use crate::api::effects::claims::Claim;
 use crate::api::evolution::schema_of;
 use crate::api::names::{Position, StreamName};
 use crate::format::codec::CodecError;
@@ -20,7 +18,8 @@ use crate::format::effects::{self, BookkeepingEvent};
 use crate::format::record::{
     Draft, EncodedEvents, FLAG_GENERATED_KEY, Record, RecordHead, RecordTrailer, RecordView,
 };
-use crate::format::unique::{self, ClaimChange, PASSES_TYPE, UNIQUE_TYPE, UniqueClaim};
+use crate::format::unique::{self, ClaimChange, UniqueClaim};
+use crate::hidden::{Erasure, UNIQUE_TYPE};
 
 /// The stream of all voids. It has no index rows.
 const VOID_STREAM: &str = "_effects\0void";
@@ -39,17 +38,17 @@ pub fn mark(record: &Record) -> Mark {
 /// Whether the stream is the claim of a value.
 #[must_use]
 pub fn is_claim(stream: &StreamName) -> bool {
-    stream.as_str().starts_with('_') && matches!(stream.aggregate_type(), Claim::TYPE | UNIQUE_TYPE)
+    stream
+        .hidden_type()
+        .is_some_and(|it| it.erasure == Erasure::Claim)
 }
 
 /// Whether a purge may take single records out of the stream.
 #[must_use]
 pub fn is_sparse(stream: &StreamName) -> bool {
-    stream.as_str().starts_with('_')
-        && matches!(
-            stream.aggregate_type(),
-            Claim::TYPE | UNIQUE_TYPE | PASSES_TYPE
-        )
+    stream
+        .hidden_type()
+        .is_some_and(|it| it.erasure.leaves_gaps())
 }
 
 /// Whether a purge has taken the record out of its stream.
@@ -108,7 +107,7 @@ impl ClaimFilter {
     /// # Errors
     /// When the record is damaged.
     pub fn redact(&self, record: &Record) -> Result<Option<Record>, CodecError> {
-        if self.is_empty() || !record.stream.as_str().starts_with('_') {
+        if self.is_empty() || !record.stream.is_hidden() {
             return Ok(None);
         }
         if self.records.contains_key(&mark(record)) && is_sparse(&effects::home_stream(record)?) {

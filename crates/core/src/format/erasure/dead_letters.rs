@@ -14,7 +14,6 @@ use crate::api::names::StreamName;
 use crate::format::codec::{self, CodecError};
 use crate::format::record::{EncodedEvents, Record, RecordView};
 
-pub(super) const OUTBOX_TYPE: &str = "_outbox";
 /// The prefix of keys that hold JSON arrays of dead letters.
 const PARKED: &str = "parked/";
 
@@ -30,7 +29,7 @@ enum OutboxEvent {
 /// binary writes the same bytes.
 type Letter = BTreeMap<String, Box<RawValue>>;
 
-/// In an [`OUTBOX_TYPE`] record, clears the reason of each dead letter whose aggregate is erased. Returns `None` if
+/// In a record of the outbox, clears the reason of each dead letter whose aggregate is erased. Returns `None` if
 /// nothing changes.
 pub(super) fn redact(
     record: &Record,

@@ -6,6 +6,7 @@ use crate::format::group::{Header, Item};
 use crate::format::lasting::{Cause, Receipt};
 use crate::format::record::{CommandMetadata, FLAG_CREATED, FLAG_LASTING_KEY};
 use crate::format::state_hash::StateHash;
+use crate::hidden::BOOKKEEPING_TYPE;
 
 const SECRET: &str = "Ada Lovelace";
 const FINGERPRINT: [u8; 16] = *b"fingerprint 0001";

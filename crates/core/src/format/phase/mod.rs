@@ -9,9 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::names::{ShardId, StreamName};
 use crate::format::codec::{self, CodecError};
 use crate::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead, RecordView};
-
-/// The hidden type of phase changes and standby progress records.
-pub const PHASE_TYPE: &str = "_phase";
+use crate::hidden::PHASE_TYPE;
 
 /// How the name of every [`phase_stream`] begins.
 const PHASE_STREAM_PREFIX: &str = "_phase\0phase.";

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::extract::State;
 use futures_util::future::join_all;
 use http::StatusCode;
+use phalanx_actors::hidden;
 use phalanx_answers::cluster::{ClusterActivity, LatencyBucket, NodeActivity};
 use phalanx_cluster::protocol::QueryResponse;
 use phalanx_cluster::remote::queries::{Query, QueryTarget};
@@ -105,7 +106,7 @@ fn parse(node: NodeId, text: &str) -> NodeActivity {
         };
         let count = || value.parse::<u64>().unwrap_or_default();
         match name {
-            "phalanx_commands_total" if !label(labels, "aggregate_type=\"").starts_with('_') => {
+            "phalanx_commands_total" if !hidden::is_hidden(label(labels, "aggregate_type=\"")) => {
                 activity.commands += count();
                 if label(labels, "outcome=\"") == "rejected" {
                     activity.rejections += count();

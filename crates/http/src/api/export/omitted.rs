@@ -48,8 +48,7 @@ impl Omitted {
     /// Takes a record of an erased stream, and counts the erasure if this is the stream's first record. Counting
     /// tombstones instead would miss those that lie beyond the export's end.
     pub(super) fn count_erased(&mut self, record: &Record) {
-        let is_hidden_type = record.stream.aggregate_type().starts_with('_');
-        self.erasures += i64::from(record.first_sequence == 1 && !is_hidden_type);
+        self.erasures += i64::from(record.first_sequence == 1 && !record.stream.is_hidden());
     }
 
     /// Updates `inbox_keys` and `claims` from a record.

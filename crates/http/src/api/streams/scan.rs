@@ -106,7 +106,7 @@ impl<'a> Scope<'a> {
 
     pub(crate) fn contains(&self, record: &Record) -> bool {
         let kind = record.stream.aggregate_type();
-        !is_hidden(record)
+        !record.stream.is_hidden()
             && !erasure::is_erased(record)
             && self.aggregate_type.is_none_or(|wanted| wanted == kind)
             && self.time_us.contains(&record.time_us)
@@ -122,10 +122,6 @@ fn moment_us(name: &str, value: Option<&str>) -> Result<Option<i64>, Problem> {
         Problem::query(name, detail)
     })?;
     Ok(Some(moment.as_microsecond()))
-}
-
-fn is_hidden(record: &Record) -> bool {
-    record.stream.aggregate_type().starts_with('_')
 }
 
 /// The paging fields of a response.
@@ -328,7 +324,7 @@ impl Tail {
                 // A record may start before the range being read. In particular, one record spans all positions that
                 // a restore skipped.
                 self.unread = self.unread.min(record.first_position.saturating_sub(1));
-                if !is_hidden(&record) {
+                if !record.stream.is_hidden() {
                     oldest_us = oldest_us.or(Some(record.time_us));
                 }
                 if wanted(self.shard, &record) {

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::Aggregate;
-use phalanx_actors::format::effects::BOOKKEEPING_TYPE;
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::hidden::BOOKKEEPING_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::{
     ColumnType, EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
