@@ -1,4 +1,4 @@
-"""Writes the pages of docs/reference from config/node.toml, the metrics' doc comments and a built node."""
+"""Writes the pages of docs/reference from config/node.toml, the metrics' declarations and a built node."""
 
 import argparse
 import difflib
@@ -14,7 +14,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 120
-METRIC = re.compile(r'((?:^///.*\n)*)^(?:pub\S* )?const (\w+): &str =\s+"(phalanx_\w+)";', re.MULTILINE)
+METRIC = re.compile(r'((?:^ +///.*\n)+) +(?:pub\S* )?fn \w+\((.*)\) -> (\w+) =\s+"(phalanx_\w+)";', re.MULTILINE)
 KEY_LINE = re.compile(r"(?m)^#?(\w+ = .*)")
 # An argument or option in a command's help, with the lines that continue it in the long form.
 HELP_ENTRY = re.compile(r"^ {2,6}(?:-\w, )?[-<[].*\n(?:\n? {10}.*\n)*", re.MULTILINE)
@@ -140,15 +140,13 @@ def commands(binary: Path) -> Iterator[str]:
 
 
 def declared_metrics(path: Path) -> Iterator[str]:
-    """A row for each constant that names a metric. Its doc comment may end in `Labels: ...`."""
-    source = path.read_text("utf-8")
-    for lines, constant, name in METRIC.findall(source):
-        meaning, _, labels = " ".join(lines.replace("///", "").split()).partition(" Labels: ")
-        if not meaning:
-            sys.exit(f"{path}: the metric {name} needs a doc comment")
-        is_histogram = re.search(rf"histogram!\(\s*{constant}\b", source)
-        kind = "histogram" if is_histogram else "counter" if name.endswith("_total") else "gauge"
-        yield f"| `{name}` | {kind} | {labels.removesuffix('.')} | {markdown(meaning)} |"
+    """A row for each metric that the file declares with `declare_metrics!`."""
+    for lines, labels, kind, name in METRIC.findall(path.read_text("utf-8")):
+        if name.endswith("_total") != (kind == "Counter"):
+            sys.exit(f"{path}: {name} must end in _total exactly if it is a counter")
+        labels = re.sub(r"\w+", r"`\g<0>`", labels)
+        meaning = " ".join(lines.replace("///", "").split())
+        yield f"| `{name}` | {kind.lower()} | {labels} | {markdown(meaning)} |"
 
 
 def metrics(scraped: str) -> Iterator[str]:
@@ -225,7 +223,7 @@ def main() -> None:
         pages = [
             ("settings", "config/node.toml", settings()),
             ("commands", "the help texts in src/cli", commands(binary)),
-            ("metrics", "the doc comments of the metrics' names", metrics(get(address, "/metrics"))),
+            ("metrics", "the metrics' declarations", metrics(get(address, "/metrics"))),
             ("problems", "crates/http/src/response/code.rs", problems(get(address, "/problems"))),
         ]
     differences: list[str] = []

@@ -440,8 +440,10 @@ fn check_no_replicas(settings: &Settings, deps: &CoreDeps) -> Result<(), NodeErr
     Ok(())
 }
 
-/// Replicas on this node that are known to be damaged.
-const DAMAGED_REPLICAS: &str = "phalanx_damaged_replicas";
+phalanx_actors::declare_metrics! {
+    /// Replicas on this node that are known to be damaged.
+    fn damaged_replicas() -> Gauge = "phalanx_damaged_replicas";
+}
 /// How often to poll for damage that reads have found.
 const HEALTH_CHECK_INTERVAL: Duration = GRANULARITY;
 
@@ -454,7 +456,6 @@ async fn watch_health(
     shards: Vec<ShardHandle>,
     groups: Arc<RaftCalls>,
 ) {
-    metrics::describe_gauge!(DAMAGED_REPLICAS, "Replicas that are known to be damaged");
     let mut rounds = AlignedInterval::every(HEALTH_CHECK_INTERVAL);
     loop {
         rounds.next().await;
@@ -463,7 +464,7 @@ async fn watch_health(
         let damage = shards
             .iter()
             .filter_map(|it| journal.known_damage(it.shard()));
-        metrics::gauge!(DAMAGED_REPLICAS).set(damage.count() as f64);
+        damaged_replicas().set(damage.count() as f64);
         for handle in &shards {
             let Some(error) = journal.fault(handle.shard()) else {
                 continue;

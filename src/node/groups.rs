@@ -107,7 +107,7 @@ impl NodeGroups {
         let mut disk_stalls = vec![DiskStall::default(); self.shards.len()];
         let mut replica_stalls = vec![ReplicaStall::default(); self.shards.len()];
         let throttle = LogThrottle::default();
-        metrics::set_shards(self.shards.len());
+        metrics::shards().set(self.shards.len() as f64);
         loop {
             rounds.next().await;
             if self.journal.sync_lasts() >= SLOW_SYNC_THRESHOLD
@@ -147,10 +147,10 @@ impl NodeGroups {
                 self.leaders.set_stranded(view.shard, is_stranded);
             }
             self.is_stalled.store(is_stalled, Ordering::Relaxed);
-            metrics::set_shards_led(led);
-            metrics::set_disk_full(self.journal.is_full());
+            metrics::shards_led().set(led as f64);
+            metrics::disk_full().set(u8::from(self.journal.is_full()));
             for (peer, lag) in &lags.0 {
-                metrics::set_lag(*peer, *lag);
+                metrics::replication_lag(peer.to_string()).set(*lag as f64);
             }
         }
     }

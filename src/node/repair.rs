@@ -290,7 +290,7 @@ impl Repair {
                 }
                 let elapsed = self.cases.get(&shard).map(|case| case.found_at.elapsed());
                 let took_s = elapsed.map_or(0, |took| took.as_secs());
-                metrics::replica_repaired();
+                metrics::replica_repairs().increment(1);
                 tracing::info!(shard, took_s, "the replica is repaired");
             }
         }

@@ -1,56 +1,56 @@
-//! The names of the core's metrics, and handles that are looked up once.
+//! The metrics of commands and aggregates, and handles that are looked up once.
 
-use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
-use metrics::{describe_counter, describe_gauge, describe_histogram};
+use metrics::{Counter, Gauge, Histogram};
 
-/// Commands: `accepted`, `rejected` or `replayed`. Labels: `aggregate_type`, `outcome`.
-pub const COMMANDS_TOTAL: &str = "phalanx_commands_total";
-/// Aggregates that have an actor.
-pub const AGGREGATES_RESIDENT: &str = "phalanx_actors_resident";
-/// Aggregates loaded from the journal.
-pub const ACTIVATIONS_TOTAL: &str = "phalanx_activations_total";
-/// Aggregates being loaded.
-pub const ACTIVATIONS_LOADING: &str = "phalanx_activations_loading";
-/// The most aggregates that were being loaded at once since the start.
-pub const ACTIVATIONS_LOADING_MOST: &str = "phalanx_activations_loading_most";
-/// Time to load an aggregate, queueing included.
-pub const ACTIVATION_SECONDS: &str = "phalanx_activation_duration_seconds";
-/// Aggregates dropped from memory.
-pub const PASSIVATIONS_TOTAL: &str = "phalanx_passivations_total";
-/// Aggregates that panicked or cannot be folded.
-pub const QUARANTINES_TOTAL: &str = "phalanx_quarantines_total";
-/// Requests refused for lack of a permit or of memory.
-pub const OVERLOADED_TOTAL: &str = "phalanx_overloaded_total";
-/// Commands per log entry.
-pub const BATCH_COMMANDS: &str = "phalanx_batch_commands";
-/// Time from proposal to commit, mostly the fsync.
-pub const COMMIT_SECONDS: &str = "phalanx_commit_duration_seconds";
-/// Replies that waited for the same leadership check.
-pub const GATE_ANSWERS: &str = "phalanx_read_gate_answers";
-/// Time of one leadership check.
-pub const GATE_SECONDS: &str = "phalanx_read_gate_duration_seconds";
-/// Replies not sent because this node lost shard leadership before confirming them.
-pub const GATE_REFUSED_TOTAL: &str = "phalanx_read_gate_refused_total";
-/// Requests admitted and not answered, sampled five times a second.
-pub const IN_FLIGHT: &str = "phalanx_requests_in_flight";
-
-/// Size of the cache of passivated states.
-const CACHE_BYTES: &str = "phalanx_state_cache_bytes";
-/// Passivated aggregates whose state is cached.
-const CACHE_ENTRIES: &str = "phalanx_state_cache_entries";
-/// Aggregates started from the cache.
-const CACHE_HITS_TOTAL: &str = "phalanx_state_cache_hits_total";
-/// States evicted because the cache is full.
-const CACHE_EVICTIONS_TOTAL: &str = "phalanx_state_cache_evictions_total";
-/// Encoded size of the resident states, counting those of 4 KiB or more, plus the filters of idempotency keys.
-const RESIDENT_BYTES: &str = "phalanx_actors_resident_bytes";
-/// Idempotency keys that were looked up in the index.
-const KEY_LOOKUPS_TOTAL: &str = "phalanx_key_lookups_total";
-/// Idempotency key lookups that were skipped because an in-memory filter showed that the key was new.
-const KEY_LOOKUPS_SAVED_TOTAL: &str = "phalanx_key_lookups_saved_total";
-/// Transactions: `accepted`, `rejected` or `replayed`. The commands of an accepted one, and a command that
-/// rejects one, also count in `phalanx_commands_total`. Labels: `outcome`.
-const TRANSACTIONS_TOTAL: &str = "phalanx_transactions_total";
+crate::declare_metrics! {
+    /// Commands: `accepted`, `rejected` or `replayed`.
+    fn commands(aggregate_type, outcome) -> Counter = "phalanx_commands_total";
+    /// Aggregates that have an actor.
+    fn aggregates_resident() -> Gauge = "phalanx_actors_resident";
+    /// Aggregates loaded from the journal.
+    fn activations() -> Counter = "phalanx_activations_total";
+    /// Aggregates being loaded.
+    fn activations_loading() -> Gauge = "phalanx_activations_loading";
+    /// The most aggregates that were being loaded at once since the start.
+    fn activations_loading_most() -> Gauge = "phalanx_activations_loading_most";
+    /// Time to load an aggregate, queueing included.
+    fn activation_seconds() -> Histogram = "phalanx_activation_duration_seconds";
+    /// Aggregates dropped from memory.
+    fn passivations() -> Counter = "phalanx_passivations_total";
+    /// Aggregates that panicked or cannot be folded.
+    fn quarantines() -> Counter = "phalanx_quarantines_total";
+    /// Requests refused for lack of a permit or of memory.
+    fn overloaded() -> Counter = "phalanx_overloaded_total";
+    /// Commands per log entry.
+    fn batch_commands() -> Histogram = "phalanx_batch_commands";
+    /// Time from proposal to commit, mostly the fsync.
+    fn commit_seconds() -> Histogram = "phalanx_commit_duration_seconds";
+    /// Replies that waited for the same leadership check.
+    fn gate_answers() -> Histogram = "phalanx_read_gate_answers";
+    /// Time of one leadership check.
+    fn gate_seconds() -> Histogram = "phalanx_read_gate_duration_seconds";
+    /// Replies not sent because this node lost shard leadership before confirming them.
+    fn gate_refused() -> Counter = "phalanx_read_gate_refused_total";
+    /// Requests admitted and not answered, sampled five times a second.
+    fn in_flight() -> Gauge = "phalanx_requests_in_flight";
+    /// Size of the cache of passivated states.
+    fn cache_bytes() -> Gauge = "phalanx_state_cache_bytes";
+    /// Passivated aggregates whose state is cached.
+    fn cache_entries() -> Gauge = "phalanx_state_cache_entries";
+    /// Aggregates started from the cache.
+    fn cache_hits() -> Counter = "phalanx_state_cache_hits_total";
+    /// States evicted because the cache is full.
+    fn cache_evictions() -> Counter = "phalanx_state_cache_evictions_total";
+    /// Encoded size of the resident states, counting those of 4 KiB or more, plus the filters of idempotency keys.
+    fn resident_bytes() -> Gauge = "phalanx_actors_resident_bytes";
+    /// Idempotency keys that were looked up in the index.
+    fn key_lookups() -> Counter = "phalanx_key_lookups_total";
+    /// Idempotency key lookups that were skipped because an in-memory filter showed that the key was new.
+    fn key_lookups_saved() -> Counter = "phalanx_key_lookups_saved_total";
+    /// Transactions: `accepted`, `rejected` or `replayed`. The commands of an accepted one, and a command that rejects
+    /// one, also count in `phalanx_commands_total`.
+    fn transactions(outcome) -> Counter = "phalanx_transactions_total";
+}
 
 /// Counters of transactions answered as leader.
 #[derive(Debug)]
@@ -62,12 +62,10 @@ pub(crate) struct TransactionMetrics {
 
 impl Default for TransactionMetrics {
     fn default() -> Self {
-        describe_counter!(TRANSACTIONS_TOTAL, "Transactions by outcome");
-        let outcome = |outcome: &'static str| counter!(TRANSACTIONS_TOTAL, "outcome" => outcome);
         Self {
-            accepted: outcome("accepted"),
-            rejected: outcome("rejected"),
-            replayed: outcome("replayed"),
+            accepted: transactions("accepted"),
+            rejected: transactions("rejected"),
+            replayed: transactions("replayed"),
         }
     }
 }
@@ -86,27 +84,14 @@ pub(crate) struct MemoryMetrics {
 
 impl Default for MemoryMetrics {
     fn default() -> Self {
-        describe_gauge!(CACHE_BYTES, "Bytes of the state cache");
-        describe_gauge!(CACHE_ENTRIES, "Passivated aggregates in the state cache");
-        describe_counter!(CACHE_HITS_TOTAL, "Aggregates started from the state cache");
-        describe_counter!(CACHE_EVICTIONS_TOTAL, "States evicted from the full cache");
-        describe_gauge!(
-            RESIDENT_BYTES,
-            "Bytes of large aggregate states and idempotency key filters in memory"
-        );
-        describe_counter!(KEY_LOOKUPS_TOTAL, "Idempotency keys looked up in the index");
-        describe_counter!(
-            KEY_LOOKUPS_SAVED_TOTAL,
-            "Idempotency key lookups skipped because a Bloom filter showed that the key was new"
-        );
         Self {
-            cache_bytes: gauge!(CACHE_BYTES),
-            cache_entries: gauge!(CACHE_ENTRIES),
-            cache_hits: counter!(CACHE_HITS_TOTAL),
-            cache_evictions: counter!(CACHE_EVICTIONS_TOTAL),
-            resident_bytes: gauge!(RESIDENT_BYTES),
-            key_lookups: counter!(KEY_LOOKUPS_TOTAL),
-            key_lookups_saved: counter!(KEY_LOOKUPS_SAVED_TOTAL),
+            cache_bytes: cache_bytes(),
+            cache_entries: cache_entries(),
+            cache_hits: cache_hits(),
+            cache_evictions: cache_evictions(),
+            resident_bytes: resident_bytes(),
+            key_lookups: key_lookups(),
+            key_lookups_saved: key_lookups_saved(),
         }
     }
 }
@@ -114,37 +99,21 @@ impl Default for MemoryMetrics {
 /// One node's sequencer metrics.
 #[derive(Debug)]
 pub struct SequencerMetrics {
-    /// See [`BATCH_COMMANDS`].
-    pub batch_commands: Histogram,
-    /// See [`COMMIT_SECONDS`].
-    pub commit_seconds: Histogram,
-    /// See [`GATE_ANSWERS`].
-    pub gate_answers: Histogram,
-    /// See [`GATE_SECONDS`].
-    pub gate_seconds: Histogram,
-    /// See [`GATE_REFUSED_TOTAL`].
-    pub gate_refused: Counter,
+    pub(crate) batch_commands: Histogram,
+    pub(crate) commit_seconds: Histogram,
+    pub(crate) gate_answers: Histogram,
+    pub(crate) gate_seconds: Histogram,
+    pub(crate) gate_refused: Counter,
 }
 
 impl Default for SequencerMetrics {
     fn default() -> Self {
-        describe_histogram!(BATCH_COMMANDS, "Commands per log entry");
-        describe_histogram!(COMMIT_SECONDS, "Seconds from proposal to commit");
-        describe_histogram!(
-            GATE_ANSWERS,
-            "Replies that waited for the same leadership check"
-        );
-        describe_histogram!(GATE_SECONDS, "Seconds per leadership check");
-        describe_counter!(
-            GATE_REFUSED_TOTAL,
-            "Replies not sent because this node lost shard leadership before confirming them"
-        );
         Self {
-            batch_commands: histogram!(BATCH_COMMANDS),
-            commit_seconds: histogram!(COMMIT_SECONDS),
-            gate_answers: histogram!(GATE_ANSWERS),
-            gate_seconds: histogram!(GATE_SECONDS),
-            gate_refused: counter!(GATE_REFUSED_TOTAL),
+            batch_commands: batch_commands(),
+            commit_seconds: commit_seconds(),
+            gate_answers: gate_answers(),
+            gate_seconds: gate_seconds(),
+            gate_refused: gate_refused(),
         }
     }
 }
@@ -152,37 +121,22 @@ impl Default for SequencerMetrics {
 /// One node's metrics of aggregates in memory.
 #[derive(Debug)]
 pub struct ResidencyMetrics {
-    /// See [`AGGREGATES_RESIDENT`].
-    pub resident: Gauge,
-    /// See [`PASSIVATIONS_TOTAL`].
-    pub passivations: Counter,
-    /// See [`QUARANTINES_TOTAL`].
-    pub quarantines: Counter,
-    /// See [`OVERLOADED_TOTAL`].
-    pub overloaded: Counter,
-    /// See [`IN_FLIGHT`].
+    pub(crate) resident: Gauge,
+    pub(crate) passivations: Counter,
+    pub(crate) quarantines: Counter,
+    pub(crate) overloaded: Counter,
+    /// Sampled by the node, so that no request pays for it.
     pub in_flight: Gauge,
 }
 
 impl Default for ResidencyMetrics {
     fn default() -> Self {
-        describe_gauge!(AGGREGATES_RESIDENT, "Aggregates in memory");
-        describe_counter!(PASSIVATIONS_TOTAL, "Aggregates dropped from memory");
-        describe_counter!(
-            QUARANTINES_TOTAL,
-            "Aggregates quarantined because their code failed or their events could not be replayed"
-        );
-        describe_counter!(
-            OVERLOADED_TOTAL,
-            "Requests refused because the node reached an in-flight or memory limit"
-        );
-        describe_gauge!(IN_FLIGHT, "Requests that are admitted and not yet answered");
         Self {
-            resident: gauge!(AGGREGATES_RESIDENT),
-            passivations: counter!(PASSIVATIONS_TOTAL),
-            quarantines: counter!(QUARANTINES_TOTAL),
-            overloaded: counter!(OVERLOADED_TOTAL),
-            in_flight: gauge!(IN_FLIGHT),
+            resident: aggregates_resident(),
+            passivations: passivations(),
+            quarantines: quarantines(),
+            overloaded: overloaded(),
+            in_flight: in_flight(),
         }
     }
 }
@@ -190,33 +144,19 @@ impl Default for ResidencyMetrics {
 /// Metrics of aggregate loading.
 #[derive(Debug)]
 pub struct ActivationMetrics {
-    /// See [`ACTIVATIONS_TOTAL`].
-    pub total: Counter,
-    /// See [`ACTIVATIONS_LOADING`].
-    pub loading: Gauge,
-    /// See [`ACTIVATIONS_LOADING_MOST`].
-    pub most: Gauge,
-    /// See [`ACTIVATION_SECONDS`].
-    pub seconds: Histogram,
+    pub(crate) total: Counter,
+    pub(crate) loading: Gauge,
+    pub(crate) most: Gauge,
+    pub(crate) seconds: Histogram,
 }
 
 impl Default for ActivationMetrics {
     fn default() -> Self {
-        describe_counter!(ACTIVATIONS_TOTAL, "Aggregates loaded from the journal");
-        describe_gauge!(ACTIVATIONS_LOADING, "Aggregates that are being loaded");
-        describe_gauge!(
-            ACTIVATIONS_LOADING_MOST,
-            "Peak number of aggregates loading at once since the start"
-        );
-        describe_histogram!(
-            ACTIVATION_SECONDS,
-            "Seconds from the first request for an aggregate until it is in memory"
-        );
         Self {
-            total: counter!(ACTIVATIONS_TOTAL),
-            loading: gauge!(ACTIVATIONS_LOADING),
-            most: gauge!(ACTIVATIONS_LOADING_MOST),
-            seconds: histogram!(ACTIVATION_SECONDS),
+            total: activations(),
+            loading: activations_loading(),
+            most: activations_loading_most(),
+            seconds: activation_seconds(),
         }
     }
 }
@@ -236,8 +176,7 @@ impl CommandMetrics {
     /// Creates counters labelled with the type.
     #[must_use]
     pub fn new(aggregate_type: &'static str) -> Self {
-        describe_counter!(COMMANDS_TOTAL, "Commands by aggregate type and outcome");
-        let outcome = |outcome: &'static str| counter!(COMMANDS_TOTAL, "aggregate_type" => aggregate_type, "outcome" => outcome);
+        let outcome = |outcome| commands(aggregate_type, outcome);
         Self {
             accepted: outcome("accepted"),
             rejected: outcome("rejected"),

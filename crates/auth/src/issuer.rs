@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use http::uri::InvalidUri;
-use metrics::{Counter, counter, describe_counter};
+use metrics::Counter;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -33,8 +33,10 @@ use super::denial::Denial;
 use super::policy::Policy;
 use super::ring_provider;
 
-/// Loads of an issuer's keys: `loaded` or `failed`. Labels: `issuer`, `outcome`.
-const KEY_LOADS: &str = "phalanx_auth_key_loads_total";
+phalanx_actors::declare_metrics! {
+    /// Loads of an issuer's keys: `loaded` or `failed`.
+    fn key_loads(issuer, outcome) -> Counter = "phalanx_auth_key_loads_total";
+}
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -232,10 +234,8 @@ struct Loader<'a> {
 
 impl<'a> Loader<'a> {
     fn new(issuer: &'a Issuer, changes: &'a watch::Sender<()>) -> Self {
-        describe_counter!(KEY_LOADS, "Attempts to load the keys of a token issuer");
         let name = issuer.settings.name();
-        let [loaded, failed] = ["loaded", "failed"]
-            .map(|is| counter!(KEY_LOADS, "issuer" => name.to_owned(), "outcome" => is));
+        let [loaded, failed] = ["loaded", "failed"].map(|is| key_loads(name.to_owned(), is));
         Self {
             issuer,
             changes,

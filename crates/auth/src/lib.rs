@@ -41,7 +41,6 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use jiff::Timestamp;
-use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -62,10 +61,12 @@ use phalanx_base::util::file_watch::FileWatch;
 
 use self::usage::Usage;
 
-/// Changed policy files: `loaded` or `refused`. Labels: `outcome`.
-const POLICY_LOADS: &str = "phalanx_auth_policy_loads_total";
-/// The first 32 bits of the SHA-256 of the policy in use.
-const POLICY_DIGEST: &str = "phalanx_auth_policy_digest";
+phalanx_actors::declare_metrics! {
+    /// Changed policy files: `loaded` or `refused`.
+    fn policy_loads(outcome) -> Counter = "phalanx_auth_policy_loads_total";
+    /// The first 32 bits of the SHA-256 of the policy in use.
+    fn policy_digest() -> Gauge = "phalanx_auth_policy_digest";
+}
 
 /// The size of the cache that avoids verifying a JWT's signature repeatedly.
 const MAX_CACHED_JWTS: usize = 10_000;
@@ -363,10 +364,7 @@ impl Authenticator {
     }
 
     async fn reload_policy(&self, catalog: impl Fn() -> Catalog) {
-        describe_counter!(POLICY_LOADS, "Attempts to reload the policy file");
-        describe_gauge!(POLICY_DIGEST, "The first 32 bits of the policy's SHA-256");
-        let [loaded, refused] =
-            ["loaded", "refused"].map(|outcome| counter!(POLICY_LOADS, "outcome" => outcome));
+        let [loaded, refused] = ["loaded", "refused"].map(policy_loads);
         let mut watch = self.watch.clone();
         self.announce();
         // `phalanx dev` (which sets `deployer`) logs the warnings after each deployment instead.
@@ -399,7 +397,7 @@ impl Authenticator {
         let snapshot = self.snapshot();
         let policy = &snapshot.policy;
         let [a, b, c, d, ..] = policy.digest;
-        gauge!(POLICY_DIGEST).set(u32::from_be_bytes([a, b, c, d]));
+        policy_digest().set(u32::from_be_bytes([a, b, c, d]));
         let (roles, tokens) = (policy.roles.len(), policy.tokens.len());
         let sha256 = policy::hex(&policy.digest);
         phalanx_base::info!(roles, tokens, %sha256, "loaded the policy");

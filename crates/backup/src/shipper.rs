@@ -24,8 +24,10 @@ use super::manifest::claim;
 use super::objects::{self, Head, ShardFolder};
 use super::store::Stamp;
 
-/// Bytes of segments written.
-pub(crate) const BYTES_TOTAL: &str = "phalanx_backup_bytes_total";
+phalanx_actors::declare_metrics! {
+    /// Bytes of segments written.
+    pub(crate) fn written_bytes() -> Counter = "phalanx_backup_bytes_total";
+}
 
 /// The target size of a segment. Segments end only between log entries, so they never split a transaction.
 const SEGMENT_BYTES: usize = 2 << 20;
@@ -145,7 +147,7 @@ impl Shipper {
             let object = self.folder.store.locate(&name);
             return Err(BackupError::Conflict { object });
         }
-        metrics::counter!(BYTES_TOTAL).increment(length as u64);
+        written_bytes().increment(length as u64);
         self.head.segment = segment;
         self.head.position = cursor.position();
         (self.cursor, self.checksum, self.end, self.stamp) = (cursor, checksum, name, stamp);

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use jiff::{SignedDuration, Timestamp};
-use metrics::{describe_gauge, gauge};
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::{BoxFuture, Clock};
 use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
@@ -20,8 +19,10 @@ use phalanx_net::NodeId;
 use phalanx_net::rpc::peers::Peers;
 use tokio::sync::{Notify, watch};
 
-/// How far this node's wall clock is ahead of the cluster's time; negative if it is behind.
-const SKEW: &str = "phalanx_clock_skew_seconds";
+phalanx_actors::declare_metrics! {
+    /// How far this node's wall clock is ahead of the cluster's time; negative if it is behind.
+    fn skew_seconds() -> Gauge = "phalanx_clock_skew_seconds";
+}
 
 /// The log and `phalanx doctor` report skew above this.
 pub const MAX_SKEW: SignedDuration = SignedDuration::from_secs(5);
@@ -141,11 +142,7 @@ impl ClusterClock {
 
     /// Reports skew, and follows the wall clock while there are no peers, until the future is dropped.
     pub async fn run(self: Arc<Self>, peers: Arc<dyn Peers>) {
-        describe_gauge!(
-            SKEW,
-            "How far this node's wall clock is ahead of the cluster's time"
-        );
-        let (gauge, mut was_skewed) = (gauge!(SKEW), false);
+        let (gauge, mut was_skewed) = (skew_seconds(), false);
         let mut rounds = AlignedInterval::every(GRANULARITY);
         loop {
             rounds.next().await;

@@ -8,6 +8,8 @@ pub mod evolution;
 pub mod inbox;
 pub mod layout;
 pub mod metadata;
+#[doc(hidden)]
+pub mod metrics;
 pub mod names;
 #[doc(hidden)]
 pub mod per_type;

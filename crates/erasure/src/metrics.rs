@@ -1,19 +1,20 @@
 //! The metrics of purges.
 
-use metrics::{Gauge, Unit, describe_gauge, gauge};
+use metrics::Gauge;
 use phalanx_actors::names::ShardId;
 use phalanx_journal::Journal;
 
-/// Erased aggregates that wait for a purge or for their effects; 0 on all but the shard's leader. Labels:
-/// `shard`.
-const AWAITING: &str = "phalanx_erasures_awaiting_purge";
-/// How long the current purge has been waiting for members, views or the backup; 0 if none is running, and on all but
-/// the shard's leader. Labels: `shard`.
-const RUNNING: &str = "phalanx_purge_running_seconds";
-/// Aggregates that this node's replicas are purging.
-const PURGING: &str = "phalanx_purge_local_aggregates";
-/// Log entries that this node's purges have yet to scan; 0 while files are rewritten.
-const ENTRIES_LEFT: &str = "phalanx_purge_local_entries_left";
+phalanx_actors::declare_metrics! {
+    /// Erased aggregates that wait for a purge or for their effects; 0 on all but the shard's leader.
+    fn awaiting(shard) -> Gauge = "phalanx_erasures_awaiting_purge";
+    /// How long the current purge has been waiting for members, views or the backup; 0 if none is running, and on all
+    /// but the shard's leader.
+    fn running(shard) -> Gauge = "phalanx_purge_running_seconds";
+    /// Aggregates that this node's replicas are purging.
+    fn purging() -> Gauge = "phalanx_purge_local_aggregates";
+    /// Log entries that this node's purges have yet to scan; 0 while files are rewritten.
+    fn entries_left() -> Gauge = "phalanx_purge_local_entries_left";
+}
 
 /// The gauges of this node's own replicas.
 #[derive(Debug)]
@@ -25,27 +26,10 @@ pub struct NodeGauges {
 
 impl NodeGauges {
     pub fn new(shards: u32) -> Self {
-        describe_gauge!(
-            AWAITING,
-            "Erased aggregates that are waiting for a purge, in the shards that this node leads."
-        );
-        describe_gauge!(
-            RUNNING,
-            Unit::Seconds,
-            "How long the current purge has been running, for each shard that this node leads."
-        );
-        describe_gauge!(
-            PURGING,
-            "Aggregates that this node's replicas have yet to purge."
-        );
-        describe_gauge!(
-            ENTRIES_LEFT,
-            "Log entries that this node's replicas have yet to scan for a purge."
-        );
         Self {
             shards,
-            purging: gauge!(PURGING),
-            entries_left: gauge!(ENTRIES_LEFT),
+            purging: purging(),
+            entries_left: entries_left(),
         }
     }
 
@@ -71,8 +55,8 @@ pub(super) struct ShardGauges {
 impl ShardGauges {
     pub(super) fn new(shard: ShardId) -> Self {
         Self {
-            awaiting: gauge!(AWAITING, "shard" => shard.to_string()),
-            running: gauge!(RUNNING, "shard" => shard.to_string()),
+            awaiting: awaiting(shard.to_string()),
+            running: running(shard.to_string()),
         }
     }
 

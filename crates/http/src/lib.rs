@@ -19,7 +19,7 @@
 
 mod api;
 mod docs;
-pub mod metrics;
+mod metrics;
 mod request;
 mod response;
 mod routes;

@@ -1,4 +1,4 @@
-//! The names, labels and handles of the HTTP metrics.
+//! The HTTP metrics.
 //!
 //! Handles are looked up once and cached. Labels are routes, statuses, types and declared names,
 //! never ids, so clients cannot inflate the number of series.
@@ -7,35 +7,35 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::StatusCode;
-use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge};
-use metrics::{Unit, describe_histogram, gauge, histogram};
+use metrics::{Counter, Gauge, Histogram};
 
-/// Requests answered. Labels: `route`, `status`.
-pub const REQUESTS: &str = "phalanx_http_requests_total";
-/// Time from receiving the request headers to responding. Labels: `route`.
-pub const REQUEST_DURATION: &str = "phalanx_http_request_duration_seconds";
-/// Open connections.
-pub const CONNECTIONS: &str = "phalanx_http_connections";
-/// Connections that arrived while the node was at its connection limit, including health probes.
-pub const CONNECTIONS_REFUSED: &str = "phalanx_http_connections_refused_total";
-/// Messages sent on streams.
-pub const STREAMED: &str = "phalanx_event_stream_events_total";
-/// Runs of live queries on this node's stores.
-const LIVE_RUNS: &str = "phalanx_live_query_runs_total";
-/// Fresh reads. Labels: `aggregate_type`, `justification`.
-pub const FRESH_READS: &str = "phalanx_fresh_reads_total";
-/// Counts reads that use `after=` when the aggregate's last write is older than `http.after_write_window_s`. If that
-/// setting is unset, 60 s applies and some reads go uncounted. Labels: `aggregate_type`.
-const LATE_READS: &str = "phalanx_late_reads_total";
-/// Refused requests: `unauthenticated`, `forbidden` or `rate_limited` (a rate or concurrency limit). Labels:
-/// `reason`.
-const DENIALS: &str = "phalanx_auth_denials_total";
-/// Operator actions: `stored` in the audit trail, or only `logged`. Labels: `outcome`.
-const AUDIT_ENTRIES: &str = "phalanx_audit_entries_total";
-/// Requests to an inbox that were answered with a problem. Labels: `inbox`, `code`.
-const INBOX_REFUSALS: &str = "phalanx_inbox_refusals_total";
-/// 1 while `/readyz` answers 200.
-const READY: &str = "phalanx_ready";
+phalanx_actors::declare_metrics! {
+    /// Requests answered.
+    fn requests(route, status) -> Counter = "phalanx_http_requests_total";
+    /// Time from receiving the request headers to responding.
+    fn request_duration(route) -> Histogram = "phalanx_http_request_duration_seconds";
+    /// Open connections.
+    fn connections() -> Gauge = "phalanx_http_connections";
+    /// Connections that arrived while the node was at its connection limit, including health probes.
+    fn connections_refused() -> Counter = "phalanx_http_connections_refused_total";
+    /// Messages sent on streams.
+    fn streamed() -> Counter = "phalanx_event_stream_events_total";
+    /// Runs of live queries on this node's stores.
+    fn live_runs() -> Counter = "phalanx_live_query_runs_total";
+    /// Fresh reads.
+    pub(crate) fn fresh_reads(aggregate_type, justification) -> Counter = "phalanx_fresh_reads_total";
+    /// Counts reads that use `after=` when the aggregate's last write is older than `http.after_write_window_s`. If
+    /// that setting is unset, 60 s applies and some reads go uncounted.
+    pub(crate) fn late_reads(aggregate_type) -> Counter = "phalanx_late_reads_total";
+    /// Refused requests: `unauthenticated`, `forbidden` or `rate_limited` (a rate or concurrency limit).
+    pub(crate) fn denials(reason) -> Counter = "phalanx_auth_denials_total";
+    /// Operator actions: `stored` in the audit trail, or only `logged`.
+    pub(crate) fn audit_entries(outcome) -> Counter = "phalanx_audit_entries_total";
+    /// Requests to an inbox that were answered with a problem.
+    pub(crate) fn inbox_refusals(inbox, code) -> Counter = "phalanx_inbox_refusals_total";
+    /// 1 while `/readyz` answers 200.
+    pub(crate) fn readiness() -> Gauge = "phalanx_ready";
+}
 
 /// The statuses that this layer sends. Each route caches one counter per status.
 const STATUSES: [u16; 26] = [
@@ -52,34 +52,8 @@ pub(crate) struct HttpMetrics {
 }
 
 impl HttpMetrics {
-    /// Describes the metrics and takes their handles from the installed recorder.
+    /// Takes the handles from the installed recorder, and starts the counters that alerts use at 0.
     pub(crate) fn new() -> Self {
-        describe_counter!(REQUESTS, "HTTP requests answered");
-        describe_histogram!(
-            REQUEST_DURATION,
-            Unit::Seconds,
-            "Time from receiving the request headers to responding"
-        );
-        describe_gauge!(CONNECTIONS, "Open HTTP connections");
-        describe_counter!(
-            CONNECTIONS_REFUSED,
-            "Connections refused because too many were open"
-        );
-        describe_counter!(STREAMED, "Events sent on event streams");
-        describe_counter!(LIVE_RUNS, "Runs of live queries");
-        describe_counter!(FRESH_READS, "Direct reads of an aggregate's state");
-        describe_counter!(
-            LATE_READS,
-            "Reads that used `after=` long after the aggregate's last write"
-        );
-        describe_counter!(
-            DENIALS,
-            "Requests refused because of an invalid token, a missing permission or a rate limit"
-        );
-        describe_counter!(
-            AUDIT_ENTRIES,
-            "Operator actions, by whether they were stored in the audit trail or only logged"
-        );
         for reason in ["unauthenticated", "forbidden", "rate_limited"] {
             denials(reason).increment(0);
         }
@@ -87,10 +61,10 @@ impl HttpMetrics {
             audit_entries(outcome).increment(0);
         }
         Self {
-            connections: gauge!(CONNECTIONS),
-            connections_refused: counter!(CONNECTIONS_REFUSED),
-            streamed: counter!(STREAMED),
-            live_runs: counter!(LIVE_RUNS),
+            connections: connections(),
+            connections_refused: connections_refused(),
+            streamed: streamed(),
+            live_runs: live_runs(),
         }
     }
 }
@@ -114,7 +88,7 @@ impl RouteMetrics {
         Self {
             template,
             requests: [const { OnceLock::new() }; STATUSES.len()],
-            duration: histogram!(REQUEST_DURATION, "route" => template),
+            duration: request_duration(template),
         }
     }
 
@@ -130,32 +104,5 @@ impl RouteMetrics {
 }
 
 fn requests_counter(template: &'static str, status: StatusCode) -> Counter {
-    counter!(REQUESTS, "route" => template, "status" => status.as_str().to_owned())
-}
-
-/// The counter of fresh reads for one reason.
-pub(crate) fn fresh_reads(aggregate_type: &'static str, justification: &'static str) -> Counter {
-    counter!(FRESH_READS, "aggregate_type" => aggregate_type, "justification" => justification)
-}
-
-pub(crate) fn set_ready(is_ready: bool) {
-    describe_gauge!(READY, "Whether /readyz answers 200");
-    gauge!(READY).set(u8::from(is_ready));
-}
-
-pub(crate) fn late_reads(aggregate_type: &str) -> Counter {
-    counter!(LATE_READS, "aggregate_type" => aggregate_type.to_owned())
-}
-
-pub(crate) fn denials(reason: &'static str) -> Counter {
-    counter!(DENIALS, "reason" => reason)
-}
-
-pub(crate) fn audit_entries(outcome: &'static str) -> Counter {
-    counter!(AUDIT_ENTRIES, "outcome" => outcome)
-}
-
-pub(crate) fn inbox_refusals(inbox: &str, code: &'static str) -> Counter {
-    describe_counter!(INBOX_REFUSALS, "Requests that an inbox has refused");
-    counter!(INBOX_REFUSALS, "inbox" => inbox.to_owned(), "code" => code)
+    requests(template, status.as_str().to_owned())
 }

@@ -53,7 +53,7 @@ impl Inboxes {
     ) -> Result<Self, InboxSetupError> {
         program
             .iter()
-            .for_each(|it| metrics::describe_inbox(it.name));
+            .for_each(|it| metrics::register_inbox(it.name));
         let mut sections = BTreeMap::new();
         for (name, section) in settings {
             if program.get(name).is_none()

@@ -12,7 +12,7 @@ use crate::Context;
 use crate::cloud_event::{self, Event, Form};
 use crate::error::MessageError;
 use crate::mapping::{Mapped, Mapper};
-use crate::metrics::{describe_inbox, inbox_events};
+use crate::metrics::{inbox_events, register_inbox};
 use crate::run::{CommandResult, Run};
 
 /// An authenticated request.
@@ -60,7 +60,7 @@ pub async fn receive(
         principal,
     } = request;
     if inbox.is_of_module() {
-        describe_inbox(inbox.name);
+        register_inbox(inbox.name);
     }
     let run = Run::new(node, inbox, headers, principal);
     let mapper = Mapper { inbox, types };

@@ -16,7 +16,7 @@ use phalanx_outbox::{EarlyMessages, Holds, Lane, MessageOutcome, ShardPositions,
 use crate::Context;
 use crate::error::MessageError;
 use crate::mapping::{MAX_COMMANDS, Mapper};
-use crate::metrics::{describe_inbox, inbox_events};
+use crate::metrics::{inbox_events, register_inbox};
 use crate::run::{self, CONCURRENT_AGGREGATES, Run, Step};
 use crate::source_message::{self, Explain, MappedMessage};
 
@@ -73,7 +73,7 @@ pub async fn apply_batch(
         began: Instant::now(),
     };
     let positions = Box::pin(batch.run(&mut outcomes)).await;
-    describe_inbox(inbox.name);
+    register_inbox(inbox.name);
     for (label, outcome) in [
         ("handled", MessageOutcome::Handled),
         ("ignored", MessageOutcome::Ignored),

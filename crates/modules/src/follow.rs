@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{FutureExt as _, join, join_all};
-use metrics::{describe_gauge, gauge};
 use phalanx_actors::CommandModel;
 use phalanx_actors::format::modules::{self, ModuleLog};
 use phalanx_actors::modules::{Revision, Revisions};
@@ -36,9 +35,11 @@ use super::log::{self, REQUEST_TIMEOUT};
 use super::service::Request;
 use super::{Candidate, Checks, Modules, Section, ViewRunner};
 
-/// The revision number of the modules that this node serves. Each deployment raises it on all members. Absent until
-/// the first deployment.
-const REVISION: &str = "phalanx_modules_revision";
+phalanx_actors::declare_metrics! {
+    /// The revision number of the modules that this node serves. Each deployment raises it on all members. Absent until
+    /// the first deployment.
+    fn served_revision() -> Gauge = "phalanx_modules_revision";
+}
 
 /// How often a member polls for new revisions. Deployments notify connected members immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -391,10 +392,6 @@ impl Modules {
 }
 
 fn install(revisions: &Revisions, revision: Revision) {
-    describe_gauge!(
-        REVISION,
-        "The revision number of the modules that this node serves."
-    );
-    gauge!(REVISION).set(revision.number as f64);
+    served_revision().set(revision.number as f64);
     revisions.install(revision);
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use metrics::{Counter, counter, describe_counter};
+use metrics::Counter;
 use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, ViewManifest};
 use phalanx_actors::modules::{
     Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError, Writers,
@@ -22,10 +22,12 @@ use super::index::activations::Row;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
 use super::logs::LogBuffer;
 
-/// Round trips to the engines that run a module. Commands that wait together share one. Labels: `module`.
-const CALLS: &str = "phalanx_module_calls_total";
-/// Calls into a module that threw, exceeded a limit or returned something invalid. Labels: `module`.
-const FAILURES: &str = "phalanx_module_failures_total";
+phalanx_actors::declare_metrics! {
+    /// Round trips to the engines that run a module. Commands that wait together share one.
+    fn module_calls(module) -> Counter = "phalanx_module_calls_total";
+    /// Calls into a module that threw, exceeded a limit or returned something invalid.
+    fn module_failures(module) -> Counter = "phalanx_module_failures_total";
+}
 
 /// The data format of a manifest that has a `runtime`.
 pub(super) const RUNTIME_FORMAT: u32 = 7;
@@ -460,10 +462,7 @@ struct EngineScript {
 
 impl EngineScript {
     fn count_call(&self) {
-        let register = || {
-            describe_counter!(CALLS, "Round trips to the engines that run a module.");
-            counter!(CALLS, "module" => self.program.name().to_owned())
-        };
+        let register = || module_calls(self.program.name().to_owned());
         if self.logs.is_some() {
             self.calls.get_or_init(register).increment(1);
         }
@@ -481,8 +480,7 @@ impl EngineScript {
             }
             Err(EngineError::Script(failure)) => {
                 if let Some(logs) = &self.logs {
-                    describe_counter!(FAILURES, "Calls into a module that have failed.");
-                    counter!(FAILURES, "module" => name.to_owned()).increment(1);
+                    module_failures(name.to_owned()).increment(1);
                     let detail = &failure.detail;
                     let (location, text) = detail.split_once(": ").unwrap_or((name, detail));
                     logs.print(name, version, failure.printed);

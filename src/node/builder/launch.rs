@@ -88,7 +88,7 @@ impl NodeBuilder {
         let endpoints = phalanx_outbox::endpoints::open(&settings.endpoints)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);
-        phalanx_net::metrics::describe_replica_repairs();
+        phalanx_net::metrics::replica_repairs().increment(0);
         let tracer = otlp::tracer(&settings)?;
         let routes = application.protected_prefixes();
         let access = Access::load(&settings, deployer)?;

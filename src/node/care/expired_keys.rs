@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use metrics::{counter, describe_counter};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_journal::Journal;
 use tokio::time::{Instant, sleep};
 
-/// Counts expired idempotency keys removed by the sweep, but not by other compactions.
-const SWEPT: &str = "phalanx_expired_keys_swept_total";
+phalanx_actors::declare_metrics! {
+    /// Counts expired idempotency keys removed by the sweep, but not by other compactions.
+    fn swept_keys() -> Counter = "phalanx_expired_keys_swept_total";
+}
 
 /// After each step of a sweep, and after each full sweep, the task pauses for this many times as long as that step
 /// or sweep took.
@@ -19,8 +20,7 @@ const FIRST_PASS_AFTER: Duration = Duration::from_mins(15);
 
 /// Sweeps the index for expired idempotency keys about twice per `retention`, until cancelled.
 pub(crate) async fn run(journal: Journal, retention: Duration) {
-    describe_counter!(SWEPT, "Expired idempotency keys that the sweep has removed");
-    counter!(SWEPT).increment(0);
+    swept_keys().increment(0);
     if retention == Duration::MAX {
         return std::future::pending().await;
     }
@@ -43,7 +43,7 @@ async fn pass(journal: &Journal) -> Result<(), JournalError> {
         let Some(swept) = step.await? else {
             return Ok(());
         };
-        counter!(SWEPT).increment(swept.keys);
+        swept_keys().increment(swept.keys);
         from = swept.next;
         sleep(began.elapsed() * PAUSE_FACTOR).await;
     }

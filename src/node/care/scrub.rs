@@ -8,7 +8,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use metrics::{counter, describe_counter};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_base::settings::Settings;
@@ -17,10 +16,12 @@ use phalanx_base::util::rate_limit::pace;
 use phalanx_journal::{DerivedCursor, Journal, count_damage};
 use tokio::time::{Instant, sleep};
 
-/// Bytes of the journal that the scrub has verified.
-const BYTES: &str = "phalanx_scrub_bytes_total";
-/// Completed passes of the scrub over this node's replicas.
-const PASSES: &str = "phalanx_scrub_passes_total";
+phalanx_actors::declare_metrics! {
+    /// Bytes of the journal that the scrub has verified.
+    fn verified_bytes() -> Counter = "phalanx_scrub_bytes_total";
+    /// Completed passes of the scrub over this node's replicas.
+    fn completed_passes() -> Counter = "phalanx_scrub_passes_total";
+}
 
 const FILE: &str = "scrub";
 const CHUNK_BYTES: usize = 256 << 10;
@@ -42,12 +43,9 @@ pub(crate) struct Scrubber {
 
 impl Scrubber {
     pub(crate) fn new(settings: &Settings, journal: Journal) -> Self {
-        describe_counter!(BYTES, "Bytes of the journal that the scrub has verified");
-        describe_counter!(PASSES, "Completed passes of the scrub over all replicas");
         count_damage(0);
-        for name in [BYTES, PASSES] {
-            counter!(name).increment(0);
-        }
+        verified_bytes().increment(0);
+        completed_passes().increment(0);
         Self {
             journal,
             file: settings.node.data_dir.join(FILE),
@@ -92,7 +90,7 @@ impl Scrubber {
             next = 0;
         }
         drop(remove_if_present(&self.file));
-        counter!(PASSES).increment(1);
+        completed_passes().increment(1);
     }
 
     fn saved_position(&self) -> Option<(ShardId, u64)> {
@@ -157,7 +155,7 @@ impl Scrubber {
         let Some(bytes) = outcome? else {
             return Ok(false);
         };
-        counter!(BYTES).increment(u64::try_from(bytes).unwrap_or(u64::MAX));
+        verified_bytes().increment(u64::try_from(bytes).unwrap_or(u64::MAX));
         sleep(pace(bytes as u64, self.bytes_per_second)).await;
         Ok(true)
     }

@@ -17,8 +17,10 @@ use super::error::{CopyError, is_transient};
 use super::mark::{self, End, State};
 use super::service::{Call, Locations, Records};
 
-/// Events that this node has copied from the source's backup into the standby.
-const EVENTS_TOTAL: &str = "phalanx_standby_events_total";
+phalanx_actors::declare_metrics! {
+    /// Events that this node has copied from the source's backup into the standby.
+    fn copied_events() -> Counter = "phalanx_standby_events_total";
+}
 
 /// How long a call is retried during elections and overload.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,7 +39,7 @@ pub(super) struct Logs {
 impl Logs {
     /// Creates a tracker that shows no progress until [`Self::reload`] has read the logs.
     pub(super) fn new(router: Router, source_shards: u32) -> Self {
-        metrics::counter!(EVENTS_TOTAL).increment(0);
+        copied_events().increment(0);
         let shards = router.shards() as usize;
         Self {
             router,
@@ -159,7 +161,7 @@ async fn append(router: Router, after: u64, batch: Batch) -> Result<(Batch, u64)
         return Err(CopyError::Overtaken(batch.shard));
     };
     crash_point!("standby::after_batch");
-    metrics::counter!(EVENTS_TOTAL).increment(batch.contents.visible_events);
+    copied_events().increment(batch.contents.visible_events);
     Ok((batch, position))
 }
 

@@ -13,17 +13,19 @@ use phalanx_base::util::aligned_interval::AlignedInterval;
 use super::leaders::{CALL_TIMEOUT, CONCURRENT_CALLS, StatusRequest};
 use super::slot::Slot;
 use super::worker::Worker;
-use crate::shipper::BYTES_TOTAL;
+use crate::shipper::written_bytes;
 
-/// Failed attempts to copy, check or purge a shard.
-pub(super) const ERRORS_TOTAL: &str = "phalanx_backup_errors_total";
-/// Committed events of the shards led here that are not in the backup; only with a backup.
-const LAG_EVENTS: &str = "phalanx_backup_lag_events";
-/// Age of the oldest event of the shards led here that is not in the backup.
-const LAG_SECONDS: &str = "phalanx_backup_lag_seconds";
-/// Shards of the whole cluster whose backup is failing; other leaders are asked every `backup.interval_s`, at
-/// least once a minute. See `docs/runbook.md#backup`.
-const FAILING_SHARDS: &str = "phalanx_backup_failing_shards";
+phalanx_actors::declare_metrics! {
+    /// Failed attempts to copy, check or purge a shard.
+    pub(super) fn errors() -> Counter = "phalanx_backup_errors_total";
+    /// Committed events of the shards led here that are not in the backup; only with a backup.
+    fn lag_events() -> Gauge = "phalanx_backup_lag_events";
+    /// Age of the oldest event of the shards led here that is not in the backup.
+    fn lag_seconds() -> Gauge = "phalanx_backup_lag_seconds";
+    /// Shards of the whole cluster whose backup is failing; other leaders are asked every `backup.interval_s`, at least
+    /// once a minute. See `docs/runbook.md#backup`.
+    fn failing_shards() -> Gauge = "phalanx_backup_failing_shards";
+}
 
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Other leaders are polled every `interval_s`, but at least this often.
@@ -31,8 +33,8 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Updates the gauges until the future is dropped.
 pub(super) async fn show(worker: &Worker, slots: &[Slot]) {
-    metrics::counter!(BYTES_TOTAL).increment(0);
-    metrics::counter!(ERRORS_TOTAL).increment(0);
+    written_bytes().increment(0);
+    errors().increment(0);
     let failing_elsewhere = AtomicUsize::new(0);
     tokio::join!(
         update(slots, &failing_elsewhere),
@@ -52,9 +54,9 @@ async fn update(slots: &[Slot], failing_elsewhere: &AtomicUsize) {
         let lag = Lag::total(&led);
         let failing = led.iter().filter(|shard| shard.error.is_some()).count();
         let failing = failing + failing_elsewhere.load(Ordering::Relaxed);
-        metrics::gauge!(LAG_EVENTS).set(lag.events as f64);
-        metrics::gauge!(LAG_SECONDS).set(lag.seconds);
-        metrics::gauge!(FAILING_SHARDS).set(failing as f64);
+        lag_events().set(lag.events as f64);
+        lag_seconds().set(lag.seconds);
+        failing_shards().set(failing as f64);
         rounds.next().await;
     }
 }

@@ -16,7 +16,7 @@ use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::gauges::ERRORS_TOTAL;
+use super::gauges::errors;
 use super::leaders::Leaders;
 use super::purging;
 use super::sharing::Sharing;
@@ -455,5 +455,5 @@ fn is_loss(result: &Result<(), BackupError>) -> bool {
 }
 
 pub(super) fn count_error() {
-    metrics::counter!(ERRORS_TOTAL).increment(1);
+    errors().increment(1);
 }

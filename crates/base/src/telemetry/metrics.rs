@@ -3,22 +3,22 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use metrics::{describe_gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use phalanx_actors::runtime::metrics::{BATCH_COMMANDS, GATE_ANSWERS};
 
-/// Always 1: the release, and the newest cluster protocol that it speaks. Labels: `version`, `protocol`.
-const BUILD_INFO: &str = "phalanx_build_info";
+phalanx_actors::declare_metrics! {
+    /// Always 1: the release, and the newest cluster protocol that it speaks.
+    fn build_info(version, protocol) -> Gauge = "phalanx_build_info";
+}
 
 /// How often buffered histogram samples are folded into buckets.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Histogram buckets for durations.
+/// The buckets of histograms whose names end in `_seconds`.
 const SECONDS: [f64; 14] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0,
 ];
 
-/// Histogram buckets for counts.
+/// The buckets of all other histograms.
 const COUNTS: [f64; 11] = [
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0,
 ];
@@ -33,27 +33,21 @@ pub fn install() -> Result<PrometheusHandle, String> {
     HANDLE.get_or_init(build).clone()
 }
 
-fn full(name: &str) -> Matcher {
-    Matcher::Full(name.to_owned())
-}
-
 fn build() -> Result<PrometheusHandle, String> {
     PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS)
-        .and_then(|builder| builder.set_buckets_for_metric(full(BATCH_COMMANDS), &COUNTS))
-        .and_then(|builder| builder.set_buckets_for_metric(full(GATE_ANSWERS), &COUNTS))
+        .and_then(|builder| builder.set_buckets(&COUNTS))
         .and_then(PrometheusBuilder::install_recorder)
         .map_err(|error| error.to_string())
 }
 
-/// Describes the process metrics and sets `BUILD_INFO`. `protocol` is the newest supported cluster
+/// Describes the process metrics and sets `build_info`. `protocol` is the newest supported cluster
 /// protocol.
 #[doc(hidden)]
 pub fn describe_process(protocol: u32) {
     metrics_process::Collector::default().describe();
-    describe_gauge!(BUILD_INFO, "Always 1; the labels name the build");
     let version = env!("CARGO_PKG_VERSION");
-    gauge!(BUILD_INFO, "version" => version, "protocol" => protocol.to_string()).set(1.0);
+    build_info(version, protocol.to_string()).set(1.0);
 }
 
 /// Reads the `process_*` metrics from the operating system.

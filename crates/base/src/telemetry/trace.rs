@@ -10,7 +10,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use metrics::{Counter, counter, describe_counter};
+use metrics::Counter;
 pub use opentelemetry::trace::SpanKind;
 use opentelemetry::trace::{
     Span as _, SpanBuilder, SpanContext, SpanId, Status, TraceContextExt as _, TraceFlags, TraceId,
@@ -27,10 +27,12 @@ use opentelemetry_sdk::trace::{
 use super::variables::Export;
 use crate::settings::Settings;
 
-/// Sampled spans that were started; only with tracing.
-const SPANS: &str = "phalanx_trace_spans_total";
-/// Spans that the collector accepted; a growing difference from those started means dropped spans.
-const SPANS_EXPORTED: &str = "phalanx_trace_spans_exported_total";
+phalanx_actors::declare_metrics! {
+    /// Sampled spans that were started; only with tracing.
+    fn spans_started() -> Counter = "phalanx_trace_spans_total";
+    /// Spans that the collector accepted; a growing difference from those started means dropped spans.
+    fn spans_exported() -> Counter = "phalanx_trace_spans_exported_total";
+}
 
 /// How long a stopping node waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,13 +81,11 @@ impl Tracer {
         export: &Export,
         exporter: impl SpanExporter + 'static,
     ) -> Self {
-        describe_counter!(SPANS, "Sampled spans that were started");
-        describe_counter!(SPANS_EXPORTED, "Spans that the collector has accepted");
         let batches = BatchConfigBuilder::default()
             .with_max_queue_size(export.max_queue_size)
             .with_max_export_batch_size(export.max_batch_size)
             .with_scheduled_delay(export.schedule_delay);
-        let processor = BatchSpanProcessor::builder(Counted(exporter, counter!(SPANS_EXPORTED)));
+        let processor = BatchSpanProcessor::builder(Counted(exporter, spans_exported()));
         let provider = SdkTracerProvider::builder()
             .with_resource(resource(settings, export))
             .with_span_processor(processor.with_batch_config(batches.build()).build())
@@ -95,7 +95,7 @@ impl Tracer {
         Self {
             tracer: provider.tracer("phalanx"),
             provider,
-            started: counter!(SPANS),
+            started: spans_started(),
         }
     }
 

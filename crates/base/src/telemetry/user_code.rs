@@ -9,13 +9,13 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use metrics::{counter, describe_counter};
-
 use crate::util::log_throttle::LogThrottle;
 
-/// Failures of the application's routes (by prefix) and tasks: `panic`, `timeout`, a task's `error`,
-/// or a thread `blocked` for over 500 ms. See `docs/applications.md`. Labels: `name`, `reason`.
-const FAILURES: &str = "phalanx_app_failures_total";
+phalanx_actors::declare_metrics! {
+    /// Failures of the application's routes (by prefix) and tasks: `panic`, `timeout`, a task's `error`, or a thread
+    /// `blocked` for over 500 ms. See `docs/applications.md`.
+    fn app_failures(name, reason) -> Counter = "phalanx_app_failures_total";
+}
 
 /// A single poll of a future that takes longer than this is reported, because it blocks a thread that also
 /// runs the node's heartbeats.
@@ -52,12 +52,8 @@ pub struct Monitor {
 
 impl Monitor {
     pub fn new(name: &'static str) -> Self {
-        describe_counter!(
-            FAILURES,
-            "Failures of the application's own routes and tasks"
-        );
         for failure in Failure::ALL {
-            counter!(FAILURES, "name" => name, "reason" => failure.label()).increment(0);
+            app_failures(name, failure.label()).increment(0);
         }
         let log = LogThrottle::default();
         Self { name, log }
@@ -90,7 +86,7 @@ impl Monitor {
     /// Counts a failure, and logs it at most once a minute for each combination of `place` and reason.
     pub fn report(&self, failure: Failure, place: &str, detail: &dyn Display) {
         let reason = failure.label();
-        counter!(FAILURES, "name" => self.name, "reason" => reason).increment(1);
+        app_failures(self.name, reason).increment(1);
         if self.log.should_log(&format!("{reason} {place}")) {
             let detail = detail.to_string();
             crate::warn!(place, reason, detail, "the application's code failed");

@@ -1,26 +1,27 @@
 //! The metrics of effects.
 
-use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
-use metrics::{describe_counter, describe_gauge, describe_histogram};
+use metrics::{Counter, Gauge, Histogram};
 use phalanx_actors::names::ShardId;
 use phalanx_journal::EffectCounts;
 
-/// Commands without an outcome; 0 on all but the shard's leader. Labels: `shard`.
-const PENDING: &str = "phalanx_effects_pending";
-/// Effects that wait for an operator or a deployment; 0 on all but the shard's leader. Labels: `shard`.
-const PARKED: &str = "phalanx_effects_parked";
-/// Rejected effects that no operator has acknowledged; 0 on all but the shard's leader. Labels: `shard`.
-const REJECTED: &str = "phalanx_effects_rejected";
-/// 1 while the delivery of effects is paused; 0 on all but the shard's leader. Labels: `shard`.
-const PAUSED: &str = "phalanx_effects_paused";
-/// Timers that have not fired; 0 on all but the shard's leader. Labels: `shard`.
-const TIMERS: &str = "phalanx_timers_pending";
-/// Effects delivered: `done` or `rejected`. Labels: `outcome`.
-const DELIVERED: &str = "phalanx_effects_delivered_total";
-/// Erasures by cascade, retention or schedule that the aggregate refused.
-const ERASURES_REFUSED: &str = "phalanx_erasures_refused_total";
-/// Delay from a timer's due time to its stored outcome.
-const LATENESS: &str = "phalanx_timer_lateness_seconds";
+phalanx_actors::declare_metrics! {
+    /// Commands without an outcome; 0 on all but the shard's leader.
+    fn pending(shard) -> Gauge = "phalanx_effects_pending";
+    /// Effects that wait for an operator or a deployment; 0 on all but the shard's leader.
+    fn parked(shard) -> Gauge = "phalanx_effects_parked";
+    /// Rejected effects that no operator has acknowledged; 0 on all but the shard's leader.
+    fn rejected(shard) -> Gauge = "phalanx_effects_rejected";
+    /// 1 while the delivery of effects is paused; 0 on all but the shard's leader.
+    fn paused(shard) -> Gauge = "phalanx_effects_paused";
+    /// Timers that have not fired; 0 on all but the shard's leader.
+    fn timers(shard) -> Gauge = "phalanx_timers_pending";
+    /// Effects delivered: `done` or `rejected`.
+    fn delivered(outcome) -> Counter = "phalanx_effects_delivered_total";
+    /// Erasures by cascade, retention or schedule that the aggregate refused.
+    fn erasures_refused() -> Counter = "phalanx_erasures_refused_total";
+    /// Delay from a timer's due time to its stored outcome.
+    fn lateness() -> Histogram = "phalanx_timer_lateness_seconds";
+}
 
 #[derive(Debug)]
 pub(super) struct EffectMetrics {
@@ -32,44 +33,11 @@ pub(super) struct EffectMetrics {
 
 impl EffectMetrics {
     pub(super) fn new() -> Self {
-        describe_gauge!(
-            PENDING,
-            "Commands to deliver, in the shards that this node leads."
-        );
-        describe_gauge!(
-            PARKED,
-            "Effects that wait for an operator, in the shards that this node leads."
-        );
-        describe_gauge!(
-            REJECTED,
-            "Rejected effects that no operator has acknowledged, in the shards that this node leads."
-        );
-        describe_gauge!(
-            PAUSED,
-            "1 if this node leads the shard and the shard's effects are paused."
-        );
-        describe_gauge!(
-            TIMERS,
-            "Timers that have not fired, in the shards that this node leads."
-        );
-        describe_counter!(
-            DELIVERED,
-            "Effects that this node has delivered, by outcome."
-        );
-        describe_counter!(
-            ERASURES_REFUSED,
-            "Automatic erasures (cascade, retention or schedule) that the aggregate refused."
-        );
-        describe_histogram!(
-            LATENESS,
-            Unit::Seconds,
-            "Delay from a timer's due time to its outcome."
-        );
         Self {
-            done: counter!(DELIVERED, "outcome" => "done"),
-            rejected: counter!(DELIVERED, "outcome" => "rejected"),
-            erasures_refused: counter!(ERASURES_REFUSED),
-            lateness: histogram!(LATENESS),
+            done: delivered("done"),
+            rejected: delivered("rejected"),
+            erasures_refused: erasures_refused(),
+            lateness: lateness(),
         }
     }
 }
@@ -80,8 +48,7 @@ pub(super) struct ShardGauges([Gauge; 5]);
 
 impl ShardGauges {
     pub(super) fn new(shard: ShardId) -> Self {
-        let gauge = |name: &'static str| gauge!(name, "shard" => shard.to_string());
-        Self([PENDING, TIMERS, PARKED, REJECTED, PAUSED].map(gauge))
+        Self([pending, timers, parked, rejected, paused].map(|it| it(shard.to_string())))
     }
 
     pub(super) fn set(&self, counts: EffectCounts) {

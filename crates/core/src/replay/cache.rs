@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use hashlink::LinkedHashMap;
-use metrics::{Gauge, describe_gauge, gauge};
+use metrics::Gauge;
 use parking_lot::Mutex;
 
 use super::fold::{self, Bound, CHUNK, LoadError, Replayed};
@@ -21,8 +21,10 @@ use super::snapshots;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
 
-/// Size of the states that views, watches and publications share.
-const BYTES: &str = "phalanx_fold_cache_bytes";
+crate::declare_metrics! {
+    /// Size of the states that views, watches and publications share.
+    fn cache_bytes() -> Gauge = "phalanx_fold_cache_bytes";
+}
 
 /// The lineage of the states that one version of the code has folded from the first event on.
 pub(crate) const VERIFIED: u64 = 0;
@@ -83,15 +85,11 @@ impl FoldCache {
     /// An empty cache of this size.
     #[must_use]
     pub fn new(max_bytes: usize) -> Self {
-        describe_gauge!(
-            BYTES,
-            "Size of the states that views, watches and publications share"
-        );
         Self {
             max_bytes,
             streams: Mutex::default(),
             salts: RandomState::new(),
-            gauge: gauge!(BYTES),
+            gauge: cache_bytes(),
         }
     }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 pub use self::typed::{Folded, decode_events, last_event, load};
-use super::metrics::REPLAYED_EVENTS_TOTAL;
+use super::metrics::replayed_events;
 use super::ports::{self, Journal, JournalError};
 use super::rules::{DynState, RuleError, Rules};
 use super::{builds, snapshots};
@@ -338,7 +338,7 @@ async fn fold_from_journal(
         if folded.sequence > before {
             let events = records[..within].iter().map(|it| u64::from(it.event_count));
             let events = (folded.sequence - before).min(events.sum());
-            metrics::counter!(REPLAYED_EVENTS_TOTAL).increment(events);
+            replayed_events().increment(events);
         }
         if within < records.len() || ports::reached_end(&records, CHUNK) {
             return Ok(());

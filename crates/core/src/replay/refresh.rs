@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::builds::SnapshotOrigin;
 use super::fold::{CHUNK, LoadError, Replayed, check_not_erased, guarded};
-use super::metrics::{REFRESHED_EVENTS_TOTAL, STATE_DIFFERENCES_TOTAL};
+use super::metrics::{refreshed_events, state_differences};
 use super::ports::{self, Journal, JournalError};
 use super::rules::Rules;
 use super::snapshots::ends_in;
@@ -30,7 +30,7 @@ const PAST_BYTES_PER_EVENT: u64 = 32;
 /// Counts an aggregate for which new code computes a different state, although the state version is unchanged.
 #[doc(hidden)]
 pub fn count_state_difference() {
-    metrics::counter!(STATE_DIFFERENCES_TOTAL).increment(1);
+    state_differences().increment(1);
 }
 
 /// Why a refresh failed.
@@ -261,7 +261,7 @@ impl Refresh {
             run.last().map_or(Ok(()), |last| self.check_hash(last))?;
             self.save_past_if_due(journal)?;
         }
-        metrics::counter!(REFRESHED_EVENTS_TOTAL).increment(self.folded.sequence - before);
+        refreshed_events().increment(self.folded.sequence - before);
         Ok(self.folded.sequence < self.target.sequence && !ports::reached_end(&records, limit))
     }
 

@@ -5,14 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use metrics::{Gauge, describe_gauge, gauge};
+use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::api::names::StreamName;
 
-/// Aggregates that were loaded from a snapshot written by older code, and are waiting to be replayed.
-const GAUGE: &str = "phalanx_unverified_aggregates";
+crate::declare_metrics! {
+    /// Aggregates that were loaded from a snapshot written by older code, and are waiting to be replayed.
+    fn unverified_aggregates() -> Gauge = "phalanx_unverified_aggregates";
+}
 
 /// One node's unverified streams.
 #[derive(Debug)]
@@ -25,14 +27,10 @@ pub struct Unverified {
 
 impl Default for Unverified {
     fn default() -> Self {
-        describe_gauge!(
-            GAUGE,
-            "Aggregates that were loaded from a snapshot written by older code, and are waiting to be replayed"
-        );
         Self {
             streams: Mutex::default(),
             added: Notify::new(),
-            gauge: gauge!(GAUGE),
+            gauge: unverified_aggregates(),
         }
     }
 }

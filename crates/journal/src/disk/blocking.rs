@@ -2,14 +2,14 @@
 
 use std::cell::Cell;
 
-use metrics::counter;
-
-/// Journal reads that could have blocked a runtime worker; stays near 0.
-pub(crate) const WORKER_READS: &str = "phalanx_journal_worker_reads_total";
+phalanx_actors::declare_metrics! {
+    /// Journal reads that could have blocked a runtime worker; stays near 0.
+    pub(crate) fn worker_reads() -> Counter = "phalanx_journal_worker_reads_total";
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// The default. Reads may block, but one inside a Tokio task is counted in `WORKER_READS`.
+    /// The default. Reads may block, but one inside a Tokio task is counted in [`worker_reads`].
     Unspecified,
     /// A blocking thread: reads may block even inside a task.
     Blocking,
@@ -90,7 +90,7 @@ pub(super) fn note_miss() {
 /// Call before any read that may block on disk I/O.
 pub(super) fn note_device_read() {
     if MODE.get() == Mode::Unspecified && tokio::task::try_id().is_some() {
-        counter!(WORKER_READS).increment(1);
+        worker_reads().increment(1);
     }
     phalanx_base::util::failpoints::fail_point!("journal::disk_read");
 }

@@ -7,15 +7,16 @@
 
 use std::sync::atomic::Ordering;
 
-use metrics::{counter, describe_counter};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 
 use crate::Journal;
 use crate::write::shard::Shard;
 
-/// Failed scrub reads, plus replicas first found damaged by other reads.
-const DAMAGE: &str = "phalanx_scrub_damage_total";
+phalanx_actors::declare_metrics! {
+    /// Failed scrub reads, plus replicas first found damaged by other reads.
+    fn damage_found() -> Counter = "phalanx_scrub_damage_total";
+}
 
 tokio::task_local! {
     static IS_PEEKING: bool;
@@ -39,8 +40,7 @@ pub(super) fn in_current_scope<T>(read: impl FnOnce() -> T) -> impl FnOnce() -> 
 
 #[doc(hidden)]
 pub fn count_damage(times: u64) {
-    describe_counter!(DAMAGE, "Times that stored data could not be read back");
-    counter!(DAMAGE).increment(times);
+    damage_found().increment(times);
 }
 
 impl Shard {

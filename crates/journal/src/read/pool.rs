@@ -7,18 +7,20 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use metrics::{Counter, counter, describe_counter};
+use metrics::Counter;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::Journal;
-use crate::disk::blocking::{self, WORKER_READS};
+use crate::disk::blocking::{self, worker_reads};
 use crate::format::types::{Done, LogEntry};
 
-/// Journal reads that ran on a blocking thread, mostly because memory could not answer them.
-const POOL_READS: &str = "phalanx_journal_pool_reads_total";
+phalanx_actors::declare_metrics! {
+    /// Journal reads that ran on a blocking thread, mostly because memory could not answer them.
+    fn pool_reads() -> Counter = "phalanx_journal_pool_reads_total";
+}
 
 /// The limit on concurrent non-Raft reads.
 const GENERAL_THREADS: usize = 32;
@@ -36,16 +38,11 @@ pub(crate) struct ReadPool {
 
 impl Default for ReadPool {
     fn default() -> Self {
-        describe_counter!(POOL_READS, "Journal reads that ran on a blocking thread");
-        describe_counter!(
-            WORKER_READS,
-            "Disk reads that could have blocked a Tokio worker thread"
-        );
-        counter!(WORKER_READS).increment(0);
+        worker_reads().increment(0);
         Self {
             general: Arc::new(Semaphore::new(GENERAL_THREADS)),
             raft: Arc::new(Semaphore::new(RAFT_THREADS)),
-            reads: counter!(POOL_READS),
+            reads: pool_reads(),
         }
     }
 }
@@ -98,7 +95,7 @@ impl Journal {
         self.offload(&self.0.pool.raft, truncate).await;
     }
 
-    /// Runs `open` without counting its reads in `WORKER_READS`. Call only on a blocking thread.
+    /// Runs `open` without counting its reads in `worker_reads`. Call only on a blocking thread.
     pub fn on_blocking_thread<T>(open: impl FnOnce() -> T) -> T {
         blocking::allow(open)
     }

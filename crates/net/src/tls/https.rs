@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::RwLock;
 use phalanx_base::settings::{HttpSettings, HttpTlsSettings};
 use phalanx_base::util::file_watch::FileWatch;
@@ -17,10 +16,12 @@ use super::files::{TlsError, certificates, malformed, read};
 const CERTIFICATE: &str = "http.tls.certificate_file";
 const KEY: &str = "http.tls.private_key_file";
 
-/// Changed HTTPS certificate files: `loaded` or `refused`. Labels: `outcome`.
-const LOADS: &str = "phalanx_http_certificate_loads_total";
-/// Expiry of the HTTPS certificate, in Unix time.
-const EXPIRY: &str = "phalanx_http_certificate_expiry_timestamp_seconds";
+phalanx_actors::declare_metrics! {
+    /// Changed HTTPS certificate files: `loaded` or `refused`.
+    fn certificate_loads(outcome) -> Counter = "phalanx_http_certificate_loads_total";
+    /// Expiry of the HTTPS certificate, in Unix time.
+    fn certificate_expiry() -> Gauge = "phalanx_http_certificate_expiry_timestamp_seconds";
+}
 
 /// The TLS configuration for new connections of clients.
 #[derive(Debug)]
@@ -62,17 +63,12 @@ impl HttpsCertificate {
 
     /// Reloads changed files, until the future is dropped.
     pub async fn watch(self: Arc<Self>) {
-        describe_counter!(
-            LOADS,
-            "Reloads of changed HTTPS certificate files, by outcome"
-        );
-        describe_gauge!(EXPIRY, "When the HTTPS certificate expires");
-        let [loaded, refused] = ["loaded", "refused"].map(|is| counter!(LOADS, "outcome" => is));
+        let [loaded, refused] = ["loaded", "refused"].map(certificate_loads);
         let mut watch = self.watch.clone();
         loop {
             let not_after = self.current.read().not_after;
             if let Some(not_after) = not_after {
-                gauge!(EXPIRY).set(not_after as f64);
+                certificate_expiry().set(not_after as f64);
                 if not_after < UnixTime::now().as_secs() {
                     phalanx_base::error!("the certificate in `{CERTIFICATE}` has expired");
                 }

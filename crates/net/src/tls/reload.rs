@@ -47,7 +47,7 @@ impl Tls {
             load_error: None,
             warned: None,
         };
-        metrics::set_certificate_expiry(self.current().not_after);
+        metrics::certificate_expiry().set(self.current().not_after as f64);
         for outcome in ["loaded", "refused"] {
             metrics::certificate_loads(outcome).increment(0);
         }
@@ -98,7 +98,7 @@ impl Tls {
         let credentials = Credentials::new(&self.files, &read?)?;
         credentials.check(&self.name, &self.files)?;
         let until = diagnostics::format_time(credentials.not_after);
-        metrics::set_certificate_expiry(credentials.not_after);
+        metrics::certificate_expiry().set(credentials.not_after as f64);
         metrics::certificate_loads("loaded").increment(1);
         *self.current.write() = Arc::new(credentials);
         phalanx_base::info!(%until, "new connections use the new certificate");

@@ -102,9 +102,9 @@ impl Progress {
             mismatch: None,
             degraded: None,
             dropped: Vec::new(),
-            handled: message_counter(name, "handled"),
-            ignored: message_counter(name, "ignored"),
-            parked: message_counter(name, "parked"),
+            handled: message_counter(name.to_owned(), "handled"),
+            ignored: message_counter(name.to_owned(), "ignored"),
+            parked: message_counter(name.to_owned(), "parked"),
         }
     }
 

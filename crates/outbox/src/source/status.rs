@@ -1,23 +1,24 @@
 //! The status of a source, as the API and the metrics show it.
 
-use metrics::{Counter, counter, describe_counter, describe_gauge, gauge};
 use phalanx_base::settings::SourceSettings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Messages that a source has finished with: `handled`, `ignored` or `parked`. Those that are read again after a crash
-/// count again. Labels: `source`, `outcome`.
-const MESSAGES: &str = "phalanx_source_messages_total";
-/// How many offsets the source is behind the broker, or NaN if that is unknown. The leader of shard 0 reports a
-/// source's gauges, and its followers report 0. They are NaN on a node that reaches no leader, and on a leader that does
-/// not read the source. Labels: `source`.
-const LAG: &str = "phalanx_source_lag_messages";
-/// Parked messages; alert above 0. Labels: `source`.
-const PARKED: &str = "phalanx_source_parked";
-/// 1 while the source is failing or stopped. Labels: `source`.
-const FAILING: &str = "phalanx_source_failing";
-/// 1 while the source is paused. Labels: `source`.
-const PAUSED: &str = "phalanx_source_paused";
+phalanx_actors::declare_metrics! {
+    /// Messages that a source has finished with: `handled`, `ignored` or `parked`. Those that are read again after a
+    /// crash count again.
+    pub(super) fn message_counter(source, outcome) -> Counter = "phalanx_source_messages_total";
+    /// How many offsets the source is behind the broker, or NaN if that is unknown. The leader of shard 0 reports a
+    /// source's gauges, and its followers report 0. They are NaN on a node that reaches no leader, and on a leader that
+    /// does not read the source.
+    fn source_lag(source) -> Gauge = "phalanx_source_lag_messages";
+    /// Parked messages; alert above 0.
+    fn source_parked(source) -> Gauge = "phalanx_source_parked";
+    /// 1 while the source is failing or stopped.
+    fn source_failing(source) -> Gauge = "phalanx_source_failing";
+    /// 1 while the source is paused.
+    fn source_paused(source) -> Gauge = "phalanx_source_paused";
+}
 
 /// The state of a source. `waiting`: a message will be tried again after a retryable rejection, or an open Kafka
 /// transaction holds back messages. `failing`: an error occurred, and the source retries by itself. `stopped`: an
@@ -112,18 +113,9 @@ impl SourceStatus {
     }
 }
 
-pub(super) fn message_counter(source: &str, outcome: &'static str) -> Counter {
-    describe_counter!(MESSAGES, "Messages of a source, by their outcome");
-    counter!(MESSAGES, "source" => source.to_owned(), "outcome" => outcome)
-}
-
 /// Sets a source's gauges, with NaN for what is unknown. Without a status they are 0 if `is_reported`, which means that
 /// the leader answers for the source, so that a sum over the nodes is the leader's value.
 pub(super) fn set_gauges(source: &str, status: Option<&SourceStatus>, is_reported: bool) {
-    describe_gauge!(LAG, "How many offsets the source is behind the broker");
-    describe_gauge!(PARKED, "Messages that are parked");
-    describe_gauge!(FAILING, "Whether the source is failing or stopped");
-    describe_gauge!(PAUSED, "Whether the source is paused");
     let values: [Option<u64>; 4] = match status {
         None => [is_reported.then_some(0); 4],
         Some(status) => {
@@ -138,7 +130,8 @@ pub(super) fn set_gauges(source: &str, status: Option<&SourceStatus>, is_reporte
             ]
         }
     };
-    for (name, value) in [LAG, PARKED, FAILING, PAUSED].into_iter().zip(values) {
-        gauge!(name, "source" => source.to_owned()).set(value.map_or(f64::NAN, |it| it as f64));
+    let gauges = [source_lag, source_parked, source_failing, source_paused];
+    for (gauge, value) in gauges.into_iter().zip(values) {
+        gauge(source.to_owned()).set(value.map_or(f64::NAN, |it| it as f64));
     }
 }

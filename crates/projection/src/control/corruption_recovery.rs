@@ -180,21 +180,21 @@ impl CorruptionRecovery {
                         took_ms,
                         "the read models passed the integrity check"
                     );
-                    metrics::checked("whole");
+                    metrics::checks("whole").increment(1);
                 }
                 Ok(None) => {
                     phalanx_base::info!(
                         "the read models change too fast to be scrubbed; retrying later"
                     );
-                    metrics::checked("put-off");
+                    metrics::checks("put-off").increment(1);
                 }
                 Err(error) if is_damage(&error) => {
-                    metrics::checked("damaged");
+                    metrics::checks("damaged").increment(1);
                     return self.alarm.raise(&error);
                 }
                 Err(error) => {
                     phalanx_base::warn!(%error, "failed to scrub the read models; retrying later");
-                    metrics::checked("failed");
+                    metrics::checks("failed").increment(1);
                 }
             }
         }

@@ -5,16 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use metrics::{counter, gauge};
 use tokio::sync::Notify;
 
 use super::status::ProjectionStatus;
 use crate::query::views::Views;
 use crate::state::coverage::Coverage;
-use crate::state::metrics::{
-    DEAD_LETTERS, EVENTS_PER_SECOND, EVENTS_TOTAL, LAG_EVENTS, LAG_SECONDS, REBUILD_RATE,
-    REBUILD_RATIO, REBUILD_SECONDS, show_store, show_whole,
-};
+use crate::state::metrics::{self, show_store, show_whole};
 
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -73,17 +69,15 @@ pub(crate) fn show_all(views: &Views, store: &str) {
     reason = "gauges are floats, and need not be exact"
 )]
 fn show(status: &ProjectionStatus) {
-    let set = |gauge: &'static str, value: f64| {
-        gauge!(gauge, "projection" => status.name).set(value);
-    };
-    counter!(EVENTS_TOTAL, "projection" => status.name).increment(0);
-    set(LAG_EVENTS, status.lag.events as f64);
-    set(LAG_SECONDS, status.lag.seconds);
-    set(EVENTS_PER_SECOND, status.events_per_second);
-    set(DEAD_LETTERS, status.dead_letters as f64);
+    let name = status.name;
+    metrics::handled_events(name).increment(0);
+    metrics::lag_events(name).set(status.lag.events as f64);
+    metrics::lag_seconds(name).set(status.lag.seconds);
+    metrics::events_per_second(name).set(status.events_per_second);
+    metrics::dead_letters(name).set(status.dead_letters as f64);
     let rebuild = status.rebuild.as_ref();
-    set(REBUILD_RATIO, rebuild.map_or(1.0, |r| r.percent / 100.0));
-    set(REBUILD_RATE, rebuild.map_or(0.0, |r| r.events_per_second));
+    metrics::rebuild_ratio(name).set(rebuild.map_or(1.0, |r| r.percent / 100.0));
+    metrics::rebuild_rate(name).set(rebuild.map_or(0.0, |r| r.events_per_second));
     let left = rebuild.map(|rebuild| rebuild.seconds_left.unwrap_or(f64::INFINITY));
-    set(REBUILD_SECONDS, left.unwrap_or(0.0));
+    metrics::rebuild_seconds(name).set(left.unwrap_or(0.0));
 }

@@ -124,7 +124,7 @@ impl Shared {
         }
         self.store_notes(build, changes).await?;
         if differs {
-            metrics::differed(sampler.definition.name);
+            metrics::differences(sampler.definition.name).increment(1);
             phalanx_base::warn!(
                 projection = build.name,
                 version = build.version,

@@ -8,8 +8,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metrics::{Gauge, Unit, counter, gauge, histogram};
-use metrics::{describe_counter, describe_gauge, describe_histogram};
+use metrics::Gauge;
 use parking_lot::Mutex;
 use phalanx_actors::effects::Attempt;
 use phalanx_actors::effects::calls::Returned;
@@ -24,19 +23,20 @@ use super::runner::{RunError, Runner};
 use super::status::{Breaker, CallStatus};
 use super::waiters::Waiters;
 
-/// Runs of a call's handler: `done`, `rejected`, `failed`, `timeout` or `panic`. See `docs/modules/calls.md`.
-/// Labels: `call`, `result`.
-const ATTEMPTS: &str = "phalanx_call_attempts_total";
-/// Time of one run of a call's handler. Labels: `call`.
-const DURATION: &str = "phalanx_call_duration_seconds";
-/// 1 while the call's breaker on this node is open. Labels: `call`.
-const BREAKER_OPEN: &str = "phalanx_call_breaker_open";
-/// For how long the call's breaker had been open at the last attempt; 0 while it is closed. Labels: `call`.
-const BREAKER_OPEN_SECONDS: &str = "phalanx_call_breaker_open_seconds";
-/// Handlers that are running. Labels: `call`.
-const IN_FLIGHT: &str = "phalanx_calls_in_flight";
-/// Calls on this node that wait for their next attempt. Labels: `call`.
-const WAITING: &str = "phalanx_calls_waiting";
+phalanx_actors::declare_metrics! {
+    /// Runs of a call's handler: `done`, `rejected`, `failed`, `timeout` or `panic`. See `docs/modules/calls.md`.
+    fn call_attempts(call, result) -> Counter = "phalanx_call_attempts_total";
+    /// Time of one run of a call's handler.
+    fn call_seconds(call) -> Histogram = "phalanx_call_duration_seconds";
+    /// 1 while the call's breaker on this node is open.
+    fn breaker_open(call) -> Gauge = "phalanx_call_breaker_open";
+    /// For how long the call's breaker had been open at the last attempt; 0 while it is closed.
+    fn breaker_open_seconds(call) -> Gauge = "phalanx_call_breaker_open_seconds";
+    /// Handlers that are running.
+    fn calls_in_flight(call) -> Gauge = "phalanx_calls_in_flight";
+    /// Calls on this node that wait for their next attempt.
+    fn calls_waiting(call) -> Gauge = "phalanx_calls_waiting";
+}
 
 const NO_JITTER: f64 = 1.0;
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -111,20 +111,6 @@ pub(super) struct Provider {
 
 impl Provider {
     pub(super) fn new(name: &str, settings: CallSettings) -> Self {
-        describe_counter!(ATTEMPTS, "Runs of a call's handler, by result.");
-        describe_histogram!(
-            DURATION,
-            Unit::Seconds,
-            "Duration of one run of a call's handler."
-        );
-        describe_gauge!(BREAKER_OPEN, "1 while the call's breaker is open.");
-        describe_gauge!(
-            BREAKER_OPEN_SECONDS,
-            "How long the call's breaker has been open."
-        );
-        describe_gauge!(IN_FLIGHT, "Handlers that are running.");
-        describe_gauge!(WAITING, "Calls that wait for their next attempt.");
-        let gauge = |metric: &'static str| gauge!(metric, "call" => name.to_owned());
         Self {
             name: name.to_owned(),
             settings,
@@ -133,8 +119,8 @@ impl Provider {
             lanes: Default::default(),
             waiters: Default::default(),
             claimed: Mutex::default(),
-            gauges: [BREAKER_OPEN, IN_FLIGHT, WAITING].map(gauge),
-            open_seconds: gauge(BREAKER_OPEN_SECONDS),
+            gauges: [breaker_open, calls_in_flight, calls_waiting].map(|it| it(name.to_owned())),
+            open_seconds: breaker_open_seconds(name.to_owned()),
             logged: LogThrottle::default(),
         }
     }
@@ -348,9 +334,9 @@ impl Slot {
             Err(RunError::Panic) => "panic",
             Ok(_) | Err(_) => "failed",
         };
-        counter!(ATTEMPTS, "call" => provider.name.clone(), "result" => result).increment(1);
+        call_attempts(provider.name.clone(), result).increment(1);
         let seconds = started.elapsed().as_secs_f64();
-        histogram!(DURATION, "call" => provider.name.clone()).record(seconds);
+        call_seconds(provider.name.clone()).record(seconds);
         let returned = ran.unwrap_or_else(|error| Returned::Failed(error.to_string()));
         match &returned {
             Returned::Failed(error) | Returned::Deferred(error, _) => provider.failed(lane, error),

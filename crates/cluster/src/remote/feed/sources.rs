@@ -126,7 +126,7 @@ impl ClusterFeed {
 
 fn report_followed_shards((member, role): (NodeId, PollRole), shards: usize) {
     if role == PollRole::Source {
-        metrics::set_followed_shards(member, shards);
+        metrics::followed_shards(member.to_string()).set(shards as f64);
     }
 }
 

@@ -21,7 +21,7 @@ use crate::api::aggregates::route_hint;
 use crate::api::app::App;
 use crate::api::extract::AppState;
 use crate::api::timeline::mode;
-use crate::metrics::set_ready;
+use crate::metrics::readiness;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, Reply, rendered, typed};
@@ -115,7 +115,7 @@ async fn started(State(app): AppState, uri: Uri) -> Answered {
 /// All metrics in Prometheus' text format.
 async fn metrics(State(app): AppState) -> Reply {
     let checks = serving_checks(&app);
-    set_ready(checks.iter().all(|(_, result)| result.is_ok()));
+    readiness().set(u8::from(checks.iter().all(|(_, result)| result.is_ok())));
     if let Some(outbox) = &app.outbox {
         outbox.measure();
     }

@@ -90,7 +90,7 @@ impl AfterWrite {
         let age = Duration::try_from(router.now().duration_since(written));
         let is_late = age.is_ok_and(|age| age > self.window.unwrap_or(DEFAULT_WINDOW));
         if is_late {
-            late_reads(stream.aggregate_type()).increment(1);
+            late_reads(stream.aggregate_type().to_owned()).increment(1);
         }
         is_late
     }

@@ -96,7 +96,7 @@ pub(crate) fn record(app: &App, path: &str, headers: &HeaderMap, code: Code) {
     let (now, time) = (Instant::now(), app.router.now());
     let due = app.inbox_refusals.add(inbox, code, retention, now, time);
     let (status, code) = (code.describe().status.as_u16(), code.describe().name);
-    inbox_refusals(inbox, code).increment(1);
+    inbox_refusals(inbox.to_owned(), code).increment(1);
     if let Some(count) = due {
         phalanx_base::warn!(inbox, status, code, count, "refused a webhook");
     }

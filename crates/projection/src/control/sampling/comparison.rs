@@ -161,7 +161,7 @@ impl<'a> Comparer<'a> {
         // After a failure the comparison stays pending, and is repeated.
         let stored = self.views.0.store_notes(&self.build, vec![note]).await;
         if stored.is_ok() && differs {
-            metrics::differed(projection);
+            metrics::differences(projection).increment(1);
             phalanx_base::warn!(
                 projection,
                 version = self.build.version,

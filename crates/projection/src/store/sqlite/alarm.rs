@@ -65,7 +65,7 @@ impl CorruptionAlarm {
     /// Records that a corrupt file was discarded at startup.
     pub(crate) fn found_at_start(&self) {
         self.0.at_start.store(true, Ordering::Relaxed);
-        metrics::damaged();
+        metrics::damage_found().increment(1);
     }
 
     /// Whether a corrupt file was discarded at startup.
@@ -89,7 +89,7 @@ impl CorruptionAlarm {
                 path = %self.0.path.display(), %error,
                 "the read models are damaged; building them again from the journal"
             );
-            metrics::damaged();
+            metrics::damage_found().increment(1);
             // Persist the alarm, in case the process exits before the rebuild.
             file::mark_corrupt(&self.0.path);
         }
