@@ -6,7 +6,9 @@
 /// What [`Node::views`](crate::node::Node::views) returns, and the types of its queries.
 pub mod projection {
     #[doc(inline)]
-    pub use phalanx_projection::{FoundRow, Freshness, Lag, Page, Pairs, ViewError, Views};
+    pub use phalanx_answers::projections::Lag;
+    #[doc(inline)]
+    pub use phalanx_projection::{FoundRow, Freshness, Page, Pairs, ViewError, Views};
 }
 
 /// A node's settings: their sections and defaults, loading from TOML and the environment, and validation.

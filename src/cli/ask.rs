@@ -177,7 +177,7 @@ impl<T> Deref for Answer<T> {
 /// What a command prints to standard output, in both forms, and its exit code.
 #[derive(Debug)]
 pub(crate) struct Report {
-    text: String,
+    pub(super) text: String,
     json: Vec<u8>,
     exit_code: Option<u8>,
 }

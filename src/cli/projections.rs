@@ -10,21 +10,17 @@ mod rebuild;
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use phalanx_answers::projections::{
+    ProjectionList, ProjectionStatus, ShardStatus, UnavailableView,
+};
 
 use self::parked::Letter;
+use super::ask::{Answer, Failure, Node, Report, Topic, encoded};
+use super::client::NodeUrl;
+use super::parked::ParkedWork as _;
 use super::table::table;
-use super::{output, refusal};
-use crate::cli::client::{self, NodeUrl, RequestError};
-
-/// The characters to percent-encode in a path segment.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.")]
@@ -38,7 +34,7 @@ pub(crate) struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// List the node's projections with their state, lag and parked events
-    List(Node),
+    List(Target),
     /// Pause the projection; queries return stale rows
     Pause(Named),
     /// Resume a paused projection
@@ -54,7 +50,7 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Node {
+struct Target {
     #[arg(from_global)]
     url: String,
     /// Forward the request to this member; each member has its own read models
@@ -70,129 +66,32 @@ struct Named {
     /// Name of the projection and of its view
     name: String,
     #[command(flatten)]
-    node: Node,
-}
-
-/// Why a command failed.
-#[derive(Debug)]
-enum Failed {
-    /// The request failed or was refused.
-    Request(RequestError),
-    /// The operation did not complete. Holds the response with `--json`, otherwise an explanation.
-    Incomplete(String),
-    /// This aggregate has no parked event.
-    NotParked(String),
-    /// The response cannot be parsed.
-    Malformed(serde_json::Error),
-}
-
-impl Failed {
-    /// The problem code, if the node refused.
-    fn refusal(&self) -> Option<String> {
-        let Self::Request(error) = self else {
-            return None;
-        };
-        let problem = refusal::problem(error)?;
-        problem["code"].as_str().map(str::to_owned)
-    }
-
-    /// Whether a retry may succeed.
-    fn is_retryable(&self) -> bool {
-        let Self::Request(error) = self else {
-            return true;
-        };
-        refusal::is_retryable(error)
-    }
-}
-
-/// The displayed fields of a projection.
-#[derive(Debug, Clone, Deserialize)]
-struct Projection {
-    name: String,
-    version: u32,
-    /// The generation of the served rows; grows with each rebuild.
-    build: i64,
-    state: String,
-    /// Whether the view has caught up.
-    whole: bool,
-    #[serde(default)]
-    kept_rows: bool,
-    #[serde(default)]
-    skipped_events: u64,
-    store: String,
-    moving_to: Option<String>,
-    lag: Lag,
-    events_per_second: f64,
-    dead_letters: u64,
-    rebuild: Option<Rebuild>,
-    shards: Vec<Shard>,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-struct Lag {
-    events: u64,
-    seconds: f64,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-struct Rebuild {
-    percent: f64,
-    events_left: u64,
-    events_per_second: f64,
-    seconds_left: Option<f64>,
-    failure: Option<String>,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-struct Shard {
-    shard: u32,
-    failure: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Projections {
-    node: u64,
-    projections: Vec<Projection>,
-    unavailable: Vec<Unavailable>,
-    stores: Vec<Store>,
-}
-
-impl Projections {
-    /// The node that writes the projection's store, if it is not the responding node.
-    fn other_writer(&self, projection: &Projection) -> Option<u64> {
-        let store = self.stores.iter().find(|it| it.name == projection.store)?;
-        let writer: u64 = store.standing["writer"].as_str()?.parse().ok()?;
-        (writer != self.node).then_some(writer)
-    }
-}
-
-#[derive(Debug, Deserialize)]
-struct Store {
-    name: String,
-    standing: serde_json::Value,
-}
-
-#[derive(Debug, Deserialize)]
-struct Unavailable {
-    name: String,
-    reason: String,
+    target: Target,
 }
 
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
-        match &self.command {
-            Command::List(node) => node.end(node.list()),
-            Command::Pause(named) => named.node.end(named.switch("pause")),
-            Command::Resume(named) => named.node.end(named.switch("resume")),
-            Command::Rebuild(rebuild) => rebuild.named.node.end(rebuild.run()),
-            Command::Parked(named) => named.node.end(named.parked()),
-            Command::Retry(letter) => letter.named.node.end(letter.attempt("retry")),
-            Command::Skip(letter) => letter.named.node.end(letter.attempt("skip")),
-        }
+        let (target, result) = match &self.command {
+            Command::List(target) => (target, target.list().map(|it| it.report(listed(&it)))),
+            Command::Pause(named) => (&named.target, named.switch("/pause")),
+            Command::Resume(named) => (&named.target, named.switch("/resume")),
+            Command::Rebuild(rebuild) => (&rebuild.named.target, rebuild.run()),
+            Command::Parked(named) => (&named.target, named.list()),
+            Command::Retry(it) => (&it.named.target, it.named.retry(&it.selection)),
+            Command::Skip(it) => (&it.named.target, it.named.skip(&it.selection)),
+        };
+        target.node().finish(result)
     }
 }
 
-impl Node {
+impl Target {
+    fn node(&self) -> Node<'_> {
+        Node {
+            topic: Topic::Projections { node: self.node },
+            ..Node::new(&self.url, self.json)
+        }
+    }
+
     /// The `--url` and `--node` flags to include in a suggested command, so that it reaches the same node.
     fn node_flags(&self) -> String {
         match self.node {
@@ -201,95 +100,49 @@ impl Node {
         }
     }
 
-    /// Prints a command's outcome and returns the exit code.
-    fn end(&self, done: Result<String, Failed>) -> ExitCode {
-        match done {
-            Ok(text) => output::result(text.as_bytes()),
-            Err(Failed::Request(error)) => {
-                let (url, node_flags) = (&self.url, &self.node_flags());
-                refusal::show(
-                    &error,
-                    refusal::Subject::Projections { url, node_flags },
-                    self.json,
-                )
-            }
-            Err(Failed::Incomplete(answer)) if self.json => {
-                _ = output::result(answer.as_bytes());
-                ExitCode::FAILURE
-            }
-            Err(Failed::Incomplete(why)) => output::failed(&why),
-            Err(Failed::NotParked(aggregate)) => output::failed(&format_args!(
-                "the view has no parked event of {}",
-                output::printable(&aggregate)
-            )),
-            Err(Failed::Malformed(error)) => output::failed(&format_args!(
-                "failed to parse the response from {}: {error}",
-                self.url
-            )),
-        }
-    }
-
-    fn get(&self, path: &str) -> Result<Vec<u8>, Failed> {
-        client::get(&self.url, &self.addressed(path), REQUEST_TIMEOUT).map_err(Failed::Request)
-    }
-
-    fn post(&self, path: &str, time_limit: Duration) -> Result<Vec<u8>, Failed> {
-        let path = self.addressed(path);
-        client::post(&self.url, &path, "", time_limit).map_err(Failed::Request)
-    }
-
-    /// Appends the query parameter `node` to `path`, if `--node` was given.
-    fn addressed(&self, path: &str) -> String {
-        let Some(node) = self.node else {
-            return path.to_owned();
-        };
-        let joint = if path.contains('?') { '&' } else { '?' };
-        format!("{path}{joint}node={node}")
-    }
-
-    /// The response, verbatim or rendered as text.
-    fn show<T: DeserializeOwned>(
-        &self,
-        answer: &[u8],
-        words: impl FnOnce(&T) -> String,
-    ) -> Result<String, Failed> {
-        if self.json {
-            return Ok(verbatim(answer));
-        }
-        Ok(words(&read(answer)?))
-    }
-
-    fn list(&self) -> Result<String, Failed> {
-        self.show(&self.get("/v1/projections")?, listed)
+    fn list(&self) -> Result<Answer<ProjectionList>, Failure> {
+        self.node().get(&addressed("/v1/projections", self.node))
     }
 }
 
 impl Named {
-    /// A path under the projection, with its name encoded as one segment.
+    /// A path under the projection, at the member that `--node` names.
     fn path(&self, rest: &str) -> String {
-        let name = utf8_percent_encode(&self.name, ENCODED);
-        format!("/v1/projections/{name}{rest}")
+        self.path_at(rest, self.target.node)
     }
 
-    fn switch(&self, what: &str) -> Result<String, Failed> {
-        let answer = self
-            .node
-            .post(&self.path(&format!("/{what}")), REQUEST_TIMEOUT)?;
-        self.node.show(&answer, |projection: &Projection| {
-            format!("{} is {}\n", projection.name, projection.state)
-        })
+    fn path_at(&self, rest: &str, node: Option<u64>) -> String {
+        let name = encoded(&self.name);
+        addressed(&format!("/v1/projections/{name}{rest}"), node)
+    }
+
+    fn act(&self, action: &str) -> Result<Answer<ProjectionStatus>, Failure> {
+        self.target.node().post(&self.path(action), "")
+    }
+
+    fn switch(&self, action: &str) -> Result<Report, Failure> {
+        let status = self.act(action)?;
+        Ok(status.report(format!("{} is {}\n", status.name, status.state)))
     }
 }
 
-fn verbatim(answer: &[u8]) -> String {
-    format!("{}\n", String::from_utf8_lossy(answer))
+/// Appends the query parameter `node` to `path`.
+fn addressed(path: &str, node: Option<u64>) -> String {
+    let Some(node) = node else {
+        return path.to_owned();
+    };
+    let joint = if path.contains('?') { '&' } else { '?' };
+    format!("{path}{joint}node={node}")
 }
 
-fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Failed> {
-    serde_json::from_slice(answer).map_err(Failed::Malformed)
+/// The node that writes the projection's store, if it is not the responding node.
+fn other_writer(all: &ProjectionList, projection: &ProjectionStatus) -> Option<u64> {
+    let store = all.stores.iter().find(|it| it.name == projection.store)?;
+    let writer: u64 = store.standing.writer.as_ref()?.parse().ok()?;
+    (writer != all.node).then_some(writer)
 }
 
-fn listed(all: &Projections) -> String {
+fn listed(all: &ProjectionList) -> String {
     if all.projections.is_empty() && all.unavailable.is_empty() {
         return format!("node {} has no projections\n", all.node);
     }
@@ -304,8 +157,8 @@ fn listed(all: &Projections) -> String {
         "REBUILD",
         "STORE",
     ];
-    let row = |projection: &Projection| {
-        let rebuild = match (&projection.rebuild, all.other_writer(projection)) {
+    let row = |projection: &ProjectionStatus| {
+        let rebuild = match (&projection.rebuild, other_writer(all, projection)) {
             (None, _) => "-".to_owned(),
             (Some(it), None) => rebuild::progress_text(it),
             (Some(it), Some(writer)) => rebuild::lower_bound(it, writer),
@@ -313,7 +166,7 @@ fn listed(all: &Projections) -> String {
         vec![
             projection.name.clone(),
             projection.version.to_string(),
-            projection.state.clone(),
+            projection.state.to_string(),
             projection.lag.events.to_string(),
             format!("{:.1}", projection.lag.seconds),
             format!("{:.0}", projection.events_per_second),
@@ -328,7 +181,7 @@ fn listed(all: &Projections) -> String {
         &header,
         all.projections.iter().map(row).collect(),
     );
-    for Unavailable { name, reason } in &all.unavailable {
+    for UnavailableView { name, reason, .. } in &all.unavailable {
         writeln!(text, "{name} is unavailable: {reason}").ok();
     }
     for projection in &all.projections {
@@ -349,7 +202,7 @@ fn listed(all: &Projections) -> String {
             )
             .ok();
         }
-        for Shard { shard, failure } in &projection.shards {
+        for ShardStatus { shard, failure, .. } in &projection.shards {
             if let Some(failure) = failure {
                 // Writing to a string cannot fail.
                 writeln!(text, "{name}, shard {shard}: {failure}").ok();

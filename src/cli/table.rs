@@ -1,5 +1,7 @@
 //! Lays out text in columns.
 
+use std::fmt::Display;
+
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -54,4 +56,9 @@ pub(crate) fn cell(value: &Value) -> String {
         Value::Null => "-".to_owned(),
         other => other.to_string(),
     }
+}
+
+/// The text of a cell whose value may be missing.
+pub(crate) fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
 }

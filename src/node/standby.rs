@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use phalanx_actors::CommandModel;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_answers::projections::{Activity, StoreRole};
 use phalanx_auth::Authenticator;
 use phalanx_backup::switch::{self, Facts, Host, StandbyError};
 use phalanx_backup::{Store, refuse_older_directory};
@@ -15,7 +16,7 @@ use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_cluster::routing::Router;
 use phalanx_journal::Journal;
 use phalanx_modules::Modules;
-use phalanx_projection::{Activity, Coverage, StoreRole, ViewsHandle};
+use phalanx_projection::ViewsHandle;
 
 use super::{NodeError, members};
 
@@ -126,7 +127,7 @@ impl Host for NodeHost {
         let parked = views.filter(|it| it.dead_letters > 0);
         Facts {
             policy: policy.unwrap_or_default(),
-            parked: (parked.map(|it| (it.name.to_owned(), it.dead_letters))).collect(),
+            parked: (parked.map(|it| (it.name, it.dead_letters))).collect(),
             ..self.facts.clone()
         }
     }
@@ -163,7 +164,7 @@ impl Host for NodeHost {
                     Activity::Paused => "paused",
                     Activity::Failing => "failing",
                     Activity::Outdated | Activity::Repairing => "being built",
-                    _ if views.coverage(view.name) != Some(Coverage::Whole) => "being built",
+                    _ if !view.whole => "being built",
                     _ if view.lag.events > MAX_VIEW_LAG_EVENTS => "far behind",
                     Activity::Running | Activity::Checking => continue,
                 };

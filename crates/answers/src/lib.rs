@@ -12,4 +12,8 @@ pub mod access;
 pub mod backup;
 pub mod cluster;
 pub mod modules;
+pub mod parked;
+pub mod projections;
+pub mod sources;
 pub mod standby;
+pub mod subscriptions;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use phalanx_actors::names::ShardId;
+use phalanx_answers::subscriptions::DeliveryStatus;
 use phalanx_cluster::routing::calls::{self, Json, ServiceCall};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -36,8 +37,8 @@ pub(super) enum Request {
     },
     /// The last position that may have been acknowledged to a client.
     Head(#[serde(skip)] Reply<u64>),
-    /// Each subscription's [`ShardStatus`] by name.
-    Status(#[serde(skip)] Reply<BTreeMap<String, ShardStatus>>),
+    /// Each subscription's [`DeliveryStatus`] by name.
+    Status(#[serde(skip)] Reply<BTreeMap<String, DeliveryStatus>>),
     /// Waits up to `wait_ms` for a message that can be pulled. Returns the time at which the message became
     /// ready, in microseconds, or `None` if there is no message.
     Ready {
@@ -130,48 +131,9 @@ pub(super) struct Batch {
     pub(super) events: Box<RawValue>,
 }
 
-/// Whether the circuit breaker lets requests pass. Later variants are worse.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum BreakerState {
-    #[default]
-    Closed,
-    /// The next request is a probe.
-    HalfOpen,
-    Open,
-}
-
-/// A subscription's status in one or more shards.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct ShardStatus {
-    pub(super) lag: Lag,
-    pub(super) parked: u64,
-    pub(super) breaker: BreakerState,
-    pub(super) last_error: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Lag {
-    /// Unacknowledged messages, plus unread events of any type.
-    pub(super) events: u64,
-    /// The oldest unacknowledged message's age.
-    pub(super) seconds: f64,
-}
-
-impl ShardStatus {
-    pub(super) fn add(&mut self, other: &Self) {
-        self.lag.events += other.lag.events;
-        self.lag.seconds = self.lag.seconds.max(other.lag.seconds);
-        self.parked += other.parked;
-        self.breaker = self.breaker.max(other.breaker);
-        if self.last_error.is_none() {
-            self.last_error.clone_from(&other.last_error);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use phalanx_answers::subscriptions::BreakerState;
     use serde::de::DeserializeOwned;
 
     use super::*;
@@ -209,7 +171,7 @@ mod tests {
         assert_eq!(Reply::default().with(Ok(())).unwrap(), r#"{"Ok":null}"#);
         pinned::<Batch>(r#"{"lease":1,"events":[{"id":"e"}]}"#);
         pinned::<Vec<BreakerState>>(r#"["closed","half_open","open"]"#);
-        pinned::<ShardStatus>(
+        pinned::<DeliveryStatus>(
             r#"{"lag":{"events":1,"seconds":0.5},"parked":2,"breaker":"open","last_error":"r"}"#,
         );
         pinned::<Parked>(concat!(

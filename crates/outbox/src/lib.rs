@@ -47,26 +47,26 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_answers::subscriptions::DeliveryStatus;
 use phalanx_base::timeline::Timeline;
 use phalanx_cluster::routing::calls::{Replying, ServiceCall as _};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use self::calls::{Request, ShardStatus};
+use self::calls::Request;
 pub use self::context::{Context, prepare_purge};
 pub use self::erasures::Erasures;
 pub use self::error::{OutboxError, Refusal};
-pub use self::model::Parked;
 use self::model::REGISTRY_SHARD;
 pub use self::operations::{AckToken, Operations, Pull, Pulled, StartAt};
 use self::shard::{Breakers, LedShard};
 pub use self::sink::{SinkError, Sinks};
 pub use self::source::{
     EarlyMessages, Holds, InvalidSeekTarget, Lane, MessageOutcome, SeekError, SeekRefusal,
-    SeekTarget, SourceAction, SourceError, SourceInbox, SourceMessage, SourceMove, SourcePartition,
-    SourceReaders, SourceRefusal, SourceState, SourceStatus, Sources,
+    SeekTarget, SourceAction, SourceError, SourceInbox, SourceMessage, SourceReaders,
+    SourceRefusal, Sources,
 };
-pub use self::source_state::{ParkedMessage, ShardPositions};
+pub use self::source_state::ShardPositions;
 pub use self::store::OutboxLog;
 use phalanx_base::util::Backoff;
 use phalanx_cluster::routing::LeaderService;
@@ -167,7 +167,7 @@ impl Outbox {
     pub fn measure(&self) {
         self.sources.measure();
         let mut measured = self.measured.lock();
-        let zero = |name: &String| (name.clone(), (ShardStatus::default(), false));
+        let zero = |name: &String| (name.clone(), (DeliveryStatus::default(), false));
         let mut totals: BTreeMap<_, _> = measured.iter().map(zero).collect();
         for shard in self.led_shards() {
             for (name, status) in shard.statuses() {

@@ -1,8 +1,7 @@
 //! The metrics of subscriptions. A node reports the shards that it leads.
 
 use metrics::Counter;
-
-use super::calls::{BreakerState, ShardStatus};
+use phalanx_answers::subscriptions::{BreakerState, DeliveryStatus};
 
 phalanx_actors::declare_metrics! {
     /// Messages acknowledged, duplicates included.
@@ -41,7 +40,7 @@ impl DeliveryMetrics {
     }
 }
 
-pub(super) fn set_gauges(subscription: &str, status: &ShardStatus, is_paused: bool) {
+pub(super) fn set_gauges(subscription: &str, status: &DeliveryStatus, is_paused: bool) {
     let is_open = status.breaker != BreakerState::Closed;
     let name = || subscription.to_owned();
     lag_events(name()).set(status.lag.events as f64);

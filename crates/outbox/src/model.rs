@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_answers::parked::FailedEvent;
+use phalanx_answers::subscriptions::{ParkedAggregate, ParkedAggregateDetails, ParkedState};
 use serde::{Deserialize, Serialize};
 
 /// The shard whose store holds the definitions. Every shard stores its own assignments.
@@ -189,23 +191,23 @@ pub(super) fn ahead_prefix(name: &str) -> String {
 /// A dead letter. It holds back an aggregate's messages from a failed one onwards. It stores that
 /// message's position, not its content, so a retry maps the event again with the current code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parked {
+pub(crate) struct Parked {
     /// `<shard>-<position>-<part>` of the message that failed.
-    pub id: String,
-    pub aggregate_type: String,
-    pub aggregate_id: String,
-    pub sequence_number: u64,
+    pub(super) id: String,
+    pub(super) aggregate_type: String,
+    pub(super) aggregate_id: String,
+    pub(super) sequence_number: u64,
     /// `None` when the mapping failed.
-    pub event_type: Option<String>,
-    pub attempts: u32,
-    pub reason: String,
-    pub parked_at: Timestamp,
+    pub(super) event_type: Option<String>,
+    pub(super) attempts: u32,
+    pub(super) reason: String,
+    pub(super) parked_at: Timestamp,
     /// Whether a retry or skip is in progress.
-    pub is_retrying: bool,
+    pub(super) is_retrying: bool,
     /// Whether the failure may be the sink's fault rather than the message's. If so, the message is retried
     /// automatically.
     #[serde(default)]
-    pub is_provisional: bool,
+    pub(super) is_provisional: bool,
     pub(super) position: u64,
     /// The first undelivered message.
     pub(super) resume_at: Place,
@@ -225,6 +227,30 @@ impl Parked {
             id: format!("{shard}-{position}-{part}"),
             position,
             ..self.clone()
+        }
+    }
+}
+
+impl From<Parked> for ParkedAggregate {
+    fn from(parked: Parked) -> Self {
+        Self {
+            id: parked.id,
+            details: ParkedAggregateDetails {
+                state: match parked.is_retrying {
+                    true => ParkedState::Retrying,
+                    false => ParkedState::Parked,
+                },
+                provisional: parked.is_provisional,
+                event: FailedEvent {
+                    aggregate_type: parked.aggregate_type,
+                    aggregate_id: parked.aggregate_id,
+                    sequence_number: parked.sequence_number,
+                    event_type: parked.event_type,
+                    attempts: parked.attempts,
+                },
+            },
+            reason: parked.reason,
+            parked_at: Some(parked.parked_at),
         }
     }
 }

@@ -8,17 +8,19 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::publications::PublicationRegistry;
+use phalanx_answers::subscriptions::{
+    DeliveryStatus, ParkedAggregate, ParkedState, Subscription, SubscriptionState,
+};
 use phalanx_base::settings::max_waiting_pulls;
-use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::calls::{Ack, BreakerState, Change, Request, ShardStatus};
+use super::calls::{Ack, Change, Request};
 use super::context::{CALL_TIMEOUT, Context};
 use super::error::{OutboxError, Refusal};
-use super::model::{Definition, Parked, REGISTRY_SHARD, Start};
+use super::model::{Definition, REGISTRY_SHARD, Start};
 
 /// How long a status request or pull waits before skipping a shard.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,50 +38,6 @@ pub enum StartAt {
     /// After these positions. In shards that are not listed, a seek changes nothing, and a new subscription
     /// starts at `Now`.
     After(Vec<Position>),
-}
-
-/// A subscription as the API shows it.
-#[derive(Debug, Serialize)]
-pub struct Subscription {
-    pub name: String,
-    pub publication: String,
-    sink: Option<String>,
-    state: &'static str,
-    paused_reason: Option<String>,
-    #[serde(flatten)]
-    status: ShardStatus,
-    /// The shards that reported no status, and so are not counted in `status`.
-    unavailable_shards: Vec<ShardId>,
-}
-
-impl Subscription {
-    pub fn is_paused(&self) -> bool {
-        self.paused_reason.is_some()
-    }
-
-    pub fn is_breaker_closed(&self) -> bool {
-        self.status.breaker == BreakerState::Closed
-    }
-
-    /// The age of the oldest unacknowledged message.
-    pub fn lag_seconds(&self) -> f64 {
-        self.status.lag.seconds
-    }
-
-    /// The age of the oldest message that an open breaker holds up; 0 if there is none.
-    pub fn blocked_seconds(&self) -> f64 {
-        match self.is_paused() || self.is_breaker_closed() {
-            true => 0.0,
-            false => self.status.lag.seconds,
-        }
-    }
-
-    /// The dead letter count; `None` if a shard is unavailable.
-    pub fn dead_letters(&self) -> Option<u64> {
-        self.unavailable_shards
-            .is_empty()
-            .then_some(self.status.parked)
-    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -253,10 +211,10 @@ impl Operations {
         }
         let shards = join_all(self.context.call_all(Request::Status, SHARD_TIMEOUT)).await;
         let describe = |(name, definition): (String, Definition)| {
-            let (mut status, mut unavailable_shards) = (ShardStatus::default(), Vec::new());
+            let (mut delivery, mut unavailable_shards) = (DeliveryStatus::default(), Vec::new());
             for (shard, answer) in (0..).zip(&shards) {
                 match answer.as_ref().ok().and_then(|all| all.get(&name)) {
-                    Some(of_shard) => status.add(of_shard),
+                    Some(of_shard) => delivery.add(of_shard),
                     None => unavailable_shards.push(shard),
                 }
             }
@@ -264,24 +222,32 @@ impl Operations {
                 name,
                 publication: definition.publication,
                 sink: definition.sink,
-                state: definition.paused.as_ref().map_or("running", |_| "paused"),
+                state: match definition.paused {
+                    Some(_) => SubscriptionState::Paused,
+                    None => SubscriptionState::Running,
+                },
                 paused_reason: definition.paused,
-                status,
+                delivery,
                 unavailable_shards,
             }
         };
         Ok(definitions.into_iter().map(describe).collect())
     }
 
-    pub async fn dead_letters(&self, name: &str) -> Result<Vec<Parked>, OutboxError> {
+    pub async fn dead_letters(&self, name: &str) -> Result<Vec<ParkedAggregate>, OutboxError> {
         let name = name.to_owned();
         let request = |reply| Request::Letters { name, reply };
         let shards = try_join_all(self.context.call_all(request, CALL_TIMEOUT)).await?;
-        Ok(shards.concat())
+        Ok(shards.into_iter().flatten().map(Into::into).collect())
     }
 
     /// Retries a dead letter. With `skips`, drops the failed message and delivers the aggregate's later ones.
-    pub async fn retry(&self, name: &str, id: &str, skips: bool) -> Result<Parked, OutboxError> {
+    pub async fn retry(
+        &self,
+        name: &str,
+        id: &str,
+        skips: bool,
+    ) -> Result<ParkedAggregate, OutboxError> {
         let shard = id.split('-').next().and_then(|shard| shard.parse().ok());
         let shard: Option<ShardId> = shard.filter(|shard| *shard < self.shards());
         let shard = shard.ok_or(Refusal::UnknownLetter)?;
@@ -292,16 +258,24 @@ impl Operations {
             skips,
             reply,
         };
-        self.context.call(shard, request, CALL_TIMEOUT).await
+        Ok(self
+            .context
+            .call(shard, request, CALL_TIMEOUT)
+            .await?
+            .into())
     }
 
     /// Retries or skips all current dead letters, and returns them. If this returns an error, some of the
     /// retries may already have started.
-    pub async fn retry_all(&self, name: &str, skips: bool) -> Result<Vec<Parked>, OutboxError> {
+    pub async fn retry_all(
+        &self,
+        name: &str,
+        skips: bool,
+    ) -> Result<Vec<ParkedAggregate>, OutboxError> {
         // Send one request per dead letter id. A single "skip all" request, if repeated, could skip a message
         // that was parked in the meantime.
         let mut letters = self.dead_letters(name).await?;
-        letters.retain(|letter| !letter.is_retrying);
+        letters.retain(|letter| letter.details.state == ParkedState::Parked);
         let mut started = Vec::new();
         for some in letters.chunks(CONCURRENT_RETRIES) {
             let retries: Vec<_> = some

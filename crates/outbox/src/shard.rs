@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_answers::subscriptions::{DeliveryLag, DeliveryStatus};
 use phalanx_base::timeline::events_between;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::calls::{Change, Lag, Reply, Request, ShardStatus};
+use super::calls::{Change, Reply, Request};
 use super::context::Context;
 use super::delivery::breaker::Breaker;
 use super::delivery::task::{self, Control, Progress, Responder, WorkerDeps};
@@ -370,15 +371,15 @@ impl LedShard {
         }
     }
 
-    pub(super) fn statuses(&self) -> BTreeMap<String, ShardStatus> {
+    pub(super) fn statuses(&self) -> BTreeMap<String, DeliveryStatus> {
         let (head, now_us) = (self.head(), self.context.router.now().as_microsecond());
         let status = |worker: &WorkerHandle| {
             let progress = worker.progress.borrow().clone();
             let (breaker, sink_error) = worker.breaker.status();
             let unread = events_between(&*self.context.feed, self.shard, progress.read, head);
             let age_us = progress.oldest_us.map_or(0, |oldest| now_us - oldest);
-            ShardStatus {
-                lag: Lag {
+            DeliveryStatus {
+                lag: DeliveryLag {
                     events: progress.pending + unread,
                     seconds: age_us.max(0) as f64 / 1e6,
                 },

@@ -24,6 +24,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_answers::sources::{ParkedMessage, SourceMove, SourceState, SourceStatus};
 use phalanx_base::settings::SourceSettings;
 use phalanx_base::timeline::Timeline;
 use phalanx_cluster::routing::LeaderService;
@@ -38,15 +39,14 @@ use self::calls::{Reply, Request, not_ready};
 pub use self::inbox::{EarlyMessages, MessageOutcome, SourceInbox, SourceMessage};
 pub use self::parking::Holds;
 use self::reader::Reader;
-pub use self::seek::{InvalidSeekTarget, SeekError, SeekRefusal, SeekTarget, SourceMove};
-pub use self::status::{SourcePartition, SourceState, SourceStatus};
+pub use self::seek::{InvalidSeekTarget, SeekError, SeekRefusal, SeekTarget};
 use self::worker::{Source, Worker, WorkerDeps};
 use crate::LOAD_TIMEOUT;
 use crate::context::{CALL_TIMEOUT, Context};
 use crate::model::REGISTRY_SHARD;
 use crate::sink::SinkError;
 pub use crate::source_state::Lane;
-use crate::source_state::{ParkedMessage, StoredSource};
+use crate::source_state::StoredSource;
 use crate::store::{Store, StoreError};
 
 /// How often a member tells the leader which sources it has.
@@ -169,7 +169,7 @@ impl Sources {
     fn configured(&self) -> Vec<SourceStatus> {
         let sources = self.sources.iter();
         sources
-            .map(|it| SourceStatus::configured(&it.name, &it.settings))
+            .map(|it| status::configured(&it.name, &it.settings))
             .collect()
     }
 

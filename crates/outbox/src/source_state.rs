@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use jiff::Timestamp;
 use phalanx_actors::names::{ShardId, StreamName};
-use schemars::JsonSchema;
+use phalanx_answers::sources::{ParkedMessage, ParkedMessageDetails};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -104,19 +104,6 @@ impl Checkpoint {
     }
 }
 
-/// A message that could not be applied, and waits for an operator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct ParkedMessage {
-    /// `PARTITION-OFFSET`.
-    pub id: String,
-    pub partition: u32,
-    pub offset: u64,
-    /// The kind of error. It never quotes the message; a retry returns the full error.
-    pub reason: String,
-    pub parked_at: Timestamp,
-}
-
 /// Messages that must keep their order: those for one aggregate, or those with one key. It is a short hash, which
 /// must never change, because an erasure does not remove it. A collision only makes a message wait needlessly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -203,7 +190,12 @@ impl StoredSource {
         let history = content.all::<Checkpoint>(&format!("{CHECKPOINT}{name}/"))?;
         let current = history.values().max_by_key(|it| it.number).cloned();
         let entries = content.all::<ParkedEntry>(&format!("{PARKED}{name}/"))?;
-        let with_key = |it: ParkedEntry| ((it.message.partition, it.message.offset), it);
+        let with_key = |it: ParkedEntry| {
+            (
+                (it.message.details.partition, it.message.details.offset),
+                it,
+            )
+        };
         let lists = content.all::<(u32, Vec<u64>)>(&format!("{WAITING}{name}/"))?;
         let mut waiting = BTreeSet::new();
         for (partition, offsets) in lists.into_values() {
@@ -393,10 +385,9 @@ impl StoredSource {
         let entry = ParkedEntry {
             message: ParkedMessage {
                 id: format!("{partition}-{offset}"),
-                partition,
-                offset,
+                details: ParkedMessageDetails { partition, offset },
                 reason: parking.reason,
-                parked_at: now,
+                parked_at: Some(now),
             },
             awaits: parking.awaits,
             lanes: parking.lanes,

@@ -42,6 +42,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::replay::ports::{Clock, Feed, Journal, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::views::{DEFAULT_STORE, ProjectionDefinition, ProjectionRegistry};
+use phalanx_answers::projections::StoreRole;
 use ractor::Actor;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::sqlite::SqlitePoolOptions;
@@ -49,10 +50,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 pub use self::control::bulk_retry::RetryCursor;
-pub use self::control::letters::DeadLetter;
-pub use self::control::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
 pub use self::control::writer_election::Membership;
-pub use self::pipeline::retry::{ParkedEvent, Retried, RetryRecorder};
+pub use self::pipeline::retry::RetryRecorder;
 pub use self::query::claims::{ClaimValues, MAX_CLAIM_ROWS};
 pub use self::query::handle::{
     StoreDirectory, StoreReport, ViewLocation, ViewReport, ViewRoute, ViewsHandle,
@@ -74,9 +73,8 @@ pub use self::query::views::{FoundRow, Freshness, Page, Pairs, Views};
 pub use self::state::changes::RowChanges;
 pub use self::state::coverage::Coverage;
 pub use self::state::error::{OperationError, StartError, StoreError, ViewError};
-pub use self::state::lag::{HeldBack, Lag};
+pub use self::state::lag::HeldBack;
 pub use self::state::metrics::show_store;
-pub use self::state::store_status::{StoreRole, StoreStatus};
 pub use self::store::postgres::check_tables as check_for_any_store;
 pub use self::store::sqlite::ahead::discard_if_ahead;
 pub use self::store::sqlite::file::remove as remove_sqlite_file;
@@ -331,6 +329,8 @@ impl Projections {
             .await
             .map_err(|error| StartError::Actor(error.to_string()))?;
         let views = Views(Arc::new(Shared {
+            node: options.node.parse().unwrap_or_default(),
+            store: node.store.clone(),
             entries,
             on_demand: OnDemand::new(Arc::clone(&deps.streams), workers),
             streams: deps.streams,
@@ -376,10 +376,10 @@ impl Projections {
         }
         // Publish the metrics now, so that the first scrape has each counter at zero. Otherwise an alert would miss a
         // counter's first increase.
-        control::gauges::show_all(&views, &node.store);
+        control::gauges::show_all(&views);
         let gauges = tasks.spawn(
             "view-gauges",
-            control::gauges::run(views.clone(), node.store, upkeep_due),
+            control::gauges::run(views.clone(), upkeep_due),
         );
         Ok(Self {
             views,

@@ -66,34 +66,12 @@ impl Problem {
 pub(crate) enum Subject<'a> {
     /// A request to this URL that does not concern subscriptions, sources or projections.
     Node(&'a str),
-    /// A request about subscriptions, sent to this URL.
-    Subscriptions(&'a str),
-    /// A request about sources, sent to this URL.
-    Sources(&'a str),
-    /// A request about projections. `node_flags` selects the same node in suggested commands.
-    Projections { url: &'a str, node_flags: &'a str },
 }
 
 /// Prints the error. Returns exit code 1, or 2 for an invalid URL, token or CA.
 pub(crate) fn show(error: &RequestError, subject: Subject<'_>, as_json: bool) -> ExitCode {
-    let (url, topic) = match subject {
-        Subject::Node(url) => (url, Topic::General),
-        Subject::Subscriptions(url) => (url, Topic::Subscriptions),
-        Subject::Sources(url) => (url, Topic::Sources),
-        Subject::Projections { url, node_flags } => {
-            let node = node_flags
-                .split_once(" --node ")
-                .and_then(|it| it.1.parse().ok());
-            (url, Topic::Projections { node })
-        }
-    };
-    print(
-        error,
-        &Node {
-            topic,
-            ..Node::new(url, as_json)
-        },
-    )
+    let Subject::Node(url) = subject;
+    print(error, &Node::new(url, as_json))
 }
 
 /// Prints the error. Returns exit code 1, or 2 for an invalid URL, token or CA.

@@ -4,19 +4,19 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use phalanx_answers::sources::{
+    ParkedMessageDetails, ParkedMessageList, ResolvedMessage, SeekBody, SourceList, SourceMove,
+    SourceMoves, SourcePartition, SourceStatus,
+};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
-use super::{REQUEST_TIMEOUT, cell, parse, path};
-use crate::cli::client::{self, NodeUrl, RequestError};
-use crate::cli::parked::{Owner, Selection};
-use crate::cli::table::table;
-use crate::cli::{output, refusal};
+use crate::cli::ask::{Answer, Failure, Node, Report, Topic, encoded};
+use crate::cli::client::NodeUrl;
+use crate::cli::output::printable;
+use crate::cli::parked::{Action, Page, ParkedWork, Selection};
+use crate::cli::table::{or_dash, table, variant_name};
 
-const SOURCE_FIELDS: &[&str] = &[
-    "name", "kind", "topic", "inbox", "state", "node", "lag", "parked", "blocked", "reason",
-];
-const PARTITION_FIELDS: &[&str] = &["partition", "offset", "end", "lag", "state", "reason"];
-const MOVE_FIELDS: &[&str] = &["partition", "from", "to", "skipped", "repeated"];
 /// How long a retry, a skip or a seek waits for a node that is not ready, for example just after a deployment.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -81,174 +81,203 @@ struct Messages {
     selection: Selection,
 }
 
-/// A method here that returns `Err(ExitCode)` has already printed the error.
 impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
-        self.execute().unwrap_or_else(|code| code)
-    }
-
-    fn execute(&self) -> Result<ExitCode, ExitCode> {
-        let (answer, render): (Value, fn(&Value) -> String) = match &self.command {
-            None | Some(Command::List) => (self.get(&[])?, render_list),
-            Some(Command::Show { name }) => (self.get(&[name])?, render_source),
-            Some(Command::Parked { name }) => {
-                let text = Owner::Source.list(self.json, |_| self.get(&[name, "parked"]))?;
-                return Ok(output::result(text.as_bytes()));
-            }
-            Some(Command::Pause { name }) => {
-                let response = self.post(&[name, "pause"], "");
-                (self.checked(response)?, render_source)
-            }
-            Some(Command::Resume { name, accept_gap }) => {
-                let query = if *accept_gap { "?accept_gap=true" } else { "" };
-                let response = self.post(&[name, "resume"], query);
-                (self.checked(response)?, render_source)
-            }
-            Some(Command::Seek { name, to }) => {
-                let response =
-                    self.post_when_ready(&[name, "seek"], &json!({"to": to}).to_string());
-                (self.checked(response)?, render_moves)
-            }
-            Some(Command::Retry(messages)) => return self.resolve(messages, "retry", "handled"),
-            Some(Command::Skip(messages)) => return self.resolve(messages, "skip", "skipped"),
+        let node = Node {
+            topic: Topic::Sources,
+            ..Node::new(&self.node.url, self.json)
         };
-        Ok(self.print(&answer, &render(&answer)))
+        node.finish(self.command.unwrap_or(Command::List).run(node))
+    }
+}
+
+impl Command {
+    fn run(self, node: Node<'_>) -> Result<Report, Failure> {
+        let source = |name: &str| Source {
+            node,
+            path: format!("/v1/sources/{}", encoded(name)),
+        };
+        let status = match self {
+            Self::List => {
+                let list = node.get::<SourceList>("/v1/sources")?;
+                return Ok(list.report(render_sources(&list.sources)));
+            }
+            Self::Show { name } => node.get::<SourceStatus>(&source(&name).path)?,
+            Self::Pause { name } => node.post(&(source(&name).path + "/pause"), "")?,
+            Self::Resume { name, accept_gap } => {
+                let query = if accept_gap { "?accept_gap=true" } else { "" };
+                node.post(&(source(&name).path + "/resume" + query), "")?
+            }
+            Self::Seek { name, to } => {
+                let body = json!(SeekBody { to }).to_string();
+                let moves: Answer<SourceMoves> = source(&name).post_when_ready("/seek", &body)?;
+                return Ok(moves.report(render_moves(&moves.partitions)));
+            }
+            Self::Parked { name } => return source(&name).list(),
+            Self::Retry(it) => return source(&it.name).retry(&it.selection),
+            Self::Skip(it) => return source(&it.name).skip(&it.selection),
+        };
+        Ok(status.report(render_source(&status.value)))
+    }
+}
+
+struct Source<'a> {
+    node: Node<'a>,
+    path: String,
+}
+
+impl Source<'_> {
+    fn post_when_ready<T: DeserializeOwned>(
+        &self,
+        rest: &str,
+        body: &str,
+    ) -> Result<Answer<T>, Failure> {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        loop {
+            match self.node.post(&format!("{}{rest}", self.path), body) {
+                Err(failure) if failure.has_code("not-ready") && Instant::now() < deadline => {
+                    std::thread::sleep(POLL_INTERVAL);
+                }
+                answer => return answer,
+            }
+        }
+    }
+}
+
+impl ParkedWork for Source<'_> {
+    const NOUN: &'static str = "messages";
+    type Id = String;
+    type Details = ParkedMessageDetails;
+
+    fn page(&self, _: Option<&str>) -> Result<Page<Self::Details>, Failure> {
+        let path = format!("{}/parked", self.path);
+        let list = self.node.get::<ParkedMessageList>(&path)?;
+        Ok((list.value.parked, None))
     }
 
-    /// Retries or skips the selected parked messages. If one of them fails, the rest are still processed.
-    fn resolve(
-        &self,
-        Messages { name, selection }: &Messages,
-        action: &str,
-        outcome: &str,
-    ) -> Result<ExitCode, ExitCode> {
-        let attempt = |id: &str| self.post_when_ready(&[name, "parked", id, action], "");
-        if let (Some(id), false) = (&selection.id, selection.all) {
-            let answer = self.checked(attempt(id))?;
-            let text = format!("{outcome} the message {}\n", output::printable(id));
-            return Ok(self.print(&answer, &text));
-        }
-        let parked = self.get(&[name, "parked"])?;
-        let (mut resolved, mut failed) = (Vec::new(), Vec::new());
-        let (messages, mut remaining) = (items(&parked["parked"]), 0);
-        for (index, message) in messages.iter().enumerate() {
-            let id = cell(&message["id"]);
-            let Err(error) = attempt(&id) else {
+    fn subject(_: &Self::Details) -> Option<String> {
+        None
+    }
+
+    fn resolve(&self, id: &String, action: Action) -> Result<Report, Failure> {
+        let rest = format!("/parked/{}/{action}", encoded(id));
+        let answer = self.post_when_ready::<ResolvedMessage>(&rest, "")?;
+        let (outcome, id) = (outcome(action), printable(id));
+        Ok(answer.report(format!("{outcome} the message {id}\n")))
+    }
+
+    /// No route does this, so the messages are resolved one by one. If one stays parked, the rest are still tried.
+    fn resolve_all(&self, action: Action) -> Result<Report, Failure> {
+        let (messages, _) = self.page(None)?;
+        let (mut resolved, mut failed, mut remaining) = (Vec::new(), Vec::new(), 0);
+        for (index, id) in messages.iter().map(|it| &it.id).enumerate() {
+            let Err(failure) = self.resolve(id, action) else {
                 resolved.push(id);
                 continue;
             };
-            let problem = refusal::problem(&error).unwrap_or_default();
-            match problem["status"].as_u64() {
+            let problem = failure.problem().unwrap_or_default();
+            match problem.status {
                 // Another operator has resolved it since it was listed.
-                Some(404) => {}
-                Some(409) => failed.push(json!({"id": id, "reason": problem["detail"]})),
+                404 => {}
+                409 => failed.push((id, problem.detail)),
                 // Stop, because the remaining messages would probably get the same error. Print the error to
                 // standard error even with `--json`, so that standard output stays a single JSON document.
                 _ => {
-                    let _code =
-                        refusal::show(&error, refusal::Subject::Sources(&self.node.url), false);
+                    let mut node = self.node;
+                    node.json = false;
+                    let _code = node.fail(&failure);
                     remaining = messages.len() - index;
                     break;
                 }
             }
         }
-        let (done, left) = (resolved.len(), failed.len() + remaining);
-        let reasons = tabulate(&failed, &["id", "reason"], "");
+        let (outcome, done, left) = (outcome(action), resolved.len(), failed.len() + remaining);
+        let row = |(id, reason): &(&String, String)| vec![(*id).clone(), reason.clone()];
+        let reasons = tabulate(&["ID", "REASON"], failed.iter().map(row).collect(), "");
         let text = format!("messages {outcome}: {done}, still parked: {left}\n{reasons}");
-        let answer = json!({"resolved": resolved, "failed": failed, "remaining": remaining});
-        let code = self.print(&answer, &text);
-        Ok(if left == 0 { code } else { ExitCode::FAILURE })
-    }
-
-    fn get(&self, segments: &[&str]) -> Result<Value, ExitCode> {
-        let target = path("sources", segments);
-        self.checked(client::get(&self.node.url, &target, REQUEST_TIMEOUT))
-    }
-
-    fn post(&self, segments: &[&str], query: &str) -> Result<Vec<u8>, RequestError> {
-        let target = path("sources", segments) + query;
-        client::post(&self.node.url, &target, "", REQUEST_TIMEOUT)
-    }
-
-    fn post_when_ready(&self, segments: &[&str], body: &str) -> Result<Vec<u8>, RequestError> {
-        let deadline = Instant::now() + READY_TIMEOUT;
-        loop {
-            let response = client::post(
-                &self.node.url,
-                &path("sources", segments),
-                body,
-                REQUEST_TIMEOUT,
-            );
-            let problem = response.as_ref().err().and_then(refusal::problem);
-            if problem.is_none_or(|it| it["code"] != "not-ready") || Instant::now() >= deadline {
-                return response;
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    fn checked(&self, response: Result<Vec<u8>, RequestError>) -> Result<Value, ExitCode> {
-        let body = response.map_err(|error| self.refused(&error))?;
-        parse(&self.node.url, &body)
-    }
-
-    fn refused(&self, error: &RequestError) -> ExitCode {
-        refusal::show(error, refusal::Subject::Sources(&self.node.url), self.json)
-    }
-
-    fn print(&self, answer: &Value, text: &str) -> ExitCode {
-        match self.json {
-            true => output::result(format!("{answer}\n").as_bytes()),
-            false => output::result(text.as_bytes()),
-        }
+        let failed = failed
+            .iter()
+            .map(|(id, why)| json!({"id": id, "reason": why}));
+        let failed = Vec::from_iter(failed);
+        let json = json!({"resolved": resolved, "failed": failed, "remaining": remaining});
+        Ok(Report::new(text, json.to_string()).exit_if(left > 0, 1))
     }
 }
 
-fn render_list(answer: &Value) -> String {
-    tabulate(items(&answer["sources"]), SOURCE_FIELDS, "no sources\n")
+fn outcome(action: Action) -> &'static str {
+    match action {
+        Action::Retry => "handled",
+        Action::Skip => "skipped",
+    }
 }
 
-fn render_source(source: &Value) -> String {
-    let summary = tabulate(std::slice::from_ref(source), SOURCE_FIELDS, "");
-    let partitions = items(&source["partitions"]);
-    let partitions = tabulate(partitions, PARTITION_FIELDS, "no partitions are known\n");
-    let dropped = Vec::from_iter(items(&source["dropped"]).iter().map(cell));
-    let loss = match dropped.len() {
+fn render_sources(sources: &[SourceStatus]) -> String {
+    let header = [
+        "NAME", "KIND", "TOPIC", "INBOX", "STATE", "NODE", "LAG", "PARKED", "BLOCKED", "REASON",
+    ];
+    let row = |it: &SourceStatus| {
+        vec![
+            it.name.clone(),
+            it.kind.clone(),
+            it.topic.clone(),
+            it.inbox.clone(),
+            variant_name(it.state),
+            or_dash(it.node),
+            or_dash(it.lag),
+            it.parked.to_string(),
+            it.blocked.to_string(),
+            or_dash(it.reason.as_ref()),
+        ]
+    };
+    tabulate(&header, sources.iter().map(row).collect(), "no sources\n")
+}
+
+fn render_source(source: &SourceStatus) -> String {
+    let summary = render_sources(std::slice::from_ref(source));
+    let header = ["PARTITION", "OFFSET", "END", "LAG", "STATE", "REASON"];
+    let row = |it: &SourcePartition| {
+        vec![
+            it.partition.to_string(),
+            it.offset.to_string(),
+            or_dash(it.end),
+            or_dash(it.lag),
+            variant_name(it.state),
+            or_dash(it.reason.as_ref()),
+        ]
+    };
+    let rows = source.partitions.iter().map(row).collect();
+    let partitions = tabulate(&header, rows, "no partitions are known\n");
+    let loss = match source.dropped.len() {
         0 => String::new(),
         count => format!(
             "\nAccepting the gap has dropped the parked and blocked messages, {count} in all: {}\n\
              Have the producer send them again, unless the topic still has them.\n",
-            dropped.join(" ")
+            source.dropped.join(" ")
         ),
     };
     format!("{summary}\n{partitions}{loss}")
 }
 
-fn render_moves(answer: &Value) -> String {
-    let moves = items(&answer["partitions"]);
-    let total = |field: &str| -> u64 { moves.iter().filter_map(|it| it[field].as_u64()).sum() };
+fn render_moves(moves: &[SourceMove]) -> String {
+    let header = ["PARTITION", "FROM", "TO", "SKIPPED", "REPEATED"];
+    let row = |it: &SourceMove| {
+        let numbers = [it.partition.into(), it.from, it.to, it.skipped, it.repeated];
+        numbers.iter().map(u64::to_string).collect()
+    };
     format!(
         "{}\noffsets to skip: {}, to repeat: {}; the source stays paused until you resume it\n",
-        tabulate(moves, MOVE_FIELDS, ""),
-        total("skipped"),
-        total("repeated")
+        tabulate(&header, moves.iter().map(row).collect(), ""),
+        moves.iter().map(|it| it.skipped).sum::<u64>(),
+        moves.iter().map(|it| it.repeated).sum::<u64>(),
     )
 }
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-/// Renders JSON objects as a table with one column for each field.
-fn tabulate(objects: &[Value], fields: &[&str], if_empty: &str) -> String {
-    if objects.is_empty() {
+fn tabulate(header: &[&str], rows: Vec<Vec<String>>, if_empty: &str) -> String {
+    if rows.is_empty() {
         return if_empty.to_owned();
     }
-    let titles = Vec::from_iter(fields.iter().map(|it| it.to_uppercase().replace('_', " ")));
-    let header = Vec::from_iter(titles.iter().map(String::as_str));
-    let row = |object: &Value| Vec::from_iter(fields.iter().map(|it| cell(&object[*it])));
     let mut text = String::new();
-    table(&mut text, &header, objects.iter().map(row).collect());
+    table(&mut text, header, rows);
     text
 }
 
@@ -258,8 +287,14 @@ mod tests {
 
     #[test]
     fn an_unknown_lag_is_a_dash_and_a_reason_cannot_control_the_terminal() {
-        let source = json!({"lag": null, "reason": "bad\u{1b}[2J"});
-        let text = tabulate(&[source], &["lag", "reason"], "");
-        assert_eq!(text, "LAG  REASON\n-    bad\\u{1b}[2J\n");
+        let source = json!({
+            "name": "s", "kind": "nats", "topic": "t", "inbox": "i", "state": "failing", "node": 1, "lag": null,
+            "parked": 0, "reason": "bad\u{1b}[2J", "partitions": [],
+        });
+        assert_eq!(
+            render_sources(&[serde_json::from_value(source).unwrap()]),
+            "NAME  KIND  TOPIC  INBOX  STATE    NODE  LAG  PARKED  BLOCKED  REASON\n\
+             s     nats  t      i      failing  1     -    0       0        bad\\u{1b}[2J\n"
+        );
     }
 }

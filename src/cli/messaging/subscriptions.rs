@@ -6,13 +6,18 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use phalanx_answers::subscriptions::{
+    DefinitionBody, ParkedAggregate, ParkedAggregateDetails, ParkedAggregateList, ParkedState,
+    SeekBody, Subscription, SubscriptionList,
+};
+use serde::de::IgnoredAny;
+use serde_json::json;
 
-use super::{REQUEST_TIMEOUT, cell, parse};
-use crate::cli::client::{self, NodeUrl, RequestError};
-use crate::cli::parked::{Owner, Selection};
-use crate::cli::table::table;
-use crate::cli::{output, refusal};
+use crate::cli::ask::{Failure, Node, Report, Topic, encoded};
+use crate::cli::client::NodeUrl;
+use crate::cli::output::printable;
+use crate::cli::parked::{Action, Page, ParkedWork, Selection};
+use crate::cli::table::{table, variant_name};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.")]
@@ -92,121 +97,129 @@ struct Letters {
 
 impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
-        self.execute()
-            .map_or_else(|code| code, |printed| output::result(&printed))
-    }
-
-    /// Returns what to print. After an `Err`, the error has been printed.
-    fn execute(&self) -> Result<Vec<u8>, ExitCode> {
-        let subject = refusal::Subject::Subscriptions(&self.node.url);
-        let body = self
-            .ask()
-            .map_err(|error| refusal::show(&error, subject, self.json))?;
-        let answer = parse(&self.node.url, &body)?;
-        if matches!(self.command, Command::Parked { .. }) {
-            let list = Owner::Subscription.list(self.json, |_| Ok(answer.clone()));
-            return list.map(String::into_bytes);
-        }
-        Ok(match self.json {
-            true => [body.as_slice(), b"\n"].concat(),
-            false => self.render(&answer).into_bytes(),
-        })
-    }
-
-    fn ask(&self) -> Result<Vec<u8>, RequestError> {
-        let get = |segments: &[&str]| client::get(&self.node.url, &path(segments), REQUEST_TIMEOUT);
-        let post = |segments: &[&str], body: &str| {
-            client::post(&self.node.url, &path(segments), body, REQUEST_TIMEOUT)
+        let node = Node {
+            topic: Topic::Subscriptions,
+            ..Node::new(&self.node.url, self.json)
         };
-        let attempt = |Letters { name, selection }: &Letters, action: &str| match &selection.id {
-            Some(letter) => post(&[name, "dead-letters", letter, action], ""),
-            None => post(&[name, "dead-letters", action], ""),
+        node.finish(self.command.run(node))
+    }
+}
+
+impl Command {
+    fn run(self, node: Node<'_>) -> Result<Report, Failure> {
+        let letters = |name: &str| DeadLetters {
+            node,
+            path: path(name, "/dead-letters"),
         };
-        match &self.command {
-            Command::List => get(&[]),
-            Command::Show { name } => get(&[name]),
-            Command::Create {
+        let answer = match self {
+            Self::List => {
+                let list = node.get::<SubscriptionList>("/v1/subscriptions")?;
+                return Ok(list.report(render(&list.subscriptions)));
+            }
+            Self::Show { name } => node.get::<Subscription>(&path(&name, ""))?,
+            Self::Create {
                 name,
                 publication,
                 sink,
                 start,
             } => {
-                let body = json!({"publication": publication, "sink": sink, "start": start});
-                client::put(
-                    &self.node.url,
-                    &path(&[name]),
-                    &body.to_string(),
-                    REQUEST_TIMEOUT,
-                )
+                let body = DefinitionBody {
+                    publication,
+                    sink,
+                    start: Some(start),
+                };
+                node.put(&path(&name, ""), json!(body))?
             }
-            Command::Delete { name } => {
-                client::delete(&self.node.url, &path(&[name]), REQUEST_TIMEOUT)
+            Self::Delete { name } => {
+                let answer = node.delete::<IgnoredAny>(&path(&name, ""))?;
+                return Ok(answer.report(format!("deleted {}\n", printable(&name))));
             }
-            Command::Pause { name } => post(&[name, "pause"], ""),
-            Command::Resume { name } => post(&[name, "resume"], ""),
-            Command::Seek { name, to } => post(&[name, "seek"], &json!({"to": to}).to_string()),
-            Command::Parked { name } => get(&[name, "dead-letters"]),
-            Command::Retry(letters) => attempt(letters, "retry"),
-            Command::Skip(letters) => attempt(letters, "skip"),
-        }
-    }
-
-    fn render(&self, answer: &Value) -> String {
-        let list = |name: &str| answer[name].as_array().cloned().unwrap_or_default();
-        match &self.command {
-            Command::List => subscriptions(&list("subscriptions")),
-            Command::Delete { name } => format!("deleted {}\n", output::printable(name)),
-            Command::Retry(letters) | Command::Skip(letters) if letters.selection.all => {
-                match list("dead_letters").len() {
-                    0 => "no dead letters are waiting\n".to_owned(),
-                    count if matches!(self.command, Command::Skip(_)) => format!(
-                        "failed messages skipped: {count}; each dead letter goes away once its \
-                         aggregate's later messages are delivered\n"
-                    ),
-                    1 => "delivering 1 aggregate again; its dead letter goes away once its messages are delivered\n".to_owned(),
-                    count => format!(
-                        "delivering {count} aggregates again; each dead letter goes away once its aggregate's \
-                         messages are delivered\n"
-                    ),
-                }
-            }
-            Command::Skip(_) => format!(
-                "skipped the failed message of {}; its dead letter goes away once its later messages are \
-                 delivered\n",
-                output::printable(&aggregate(answer))
-            ),
-            Command::Retry(_) => format!(
-                "delivering {} again; its dead letter goes away once its messages are delivered\n",
-                output::printable(&aggregate(answer))
-            ),
-            _ => subscriptions(std::slice::from_ref(answer)),
-        }
+            Self::Pause { name } => node.post(&path(&name, "/pause"), "")?,
+            Self::Resume { name } => node.post(&path(&name, "/resume"), "")?,
+            Self::Seek { name, to } => node.post(&path(&name, "/seek"), json!(SeekBody { to }))?,
+            Self::Parked { name } => return letters(&name).list(),
+            Self::Retry(it) => return letters(&it.name).retry(&it.selection),
+            Self::Skip(it) => return letters(&it.name).skip(&it.selection),
+        };
+        Ok(answer.report(render(std::slice::from_ref(&answer.value))))
     }
 }
 
-fn path(segments: &[&str]) -> String {
-    super::path("subscriptions", segments)
+fn path(name: &str, rest: &str) -> String {
+    format!("/v1/subscriptions/{}{rest}", encoded(name))
 }
 
-fn aggregate(letter: &Value) -> String {
-    let (kind, id) = (&letter["aggregate_type"], &letter["aggregate_id"]);
-    format!("{}/{}", cell(kind), cell(id))
+struct DeadLetters<'a> {
+    node: Node<'a>,
+    path: String,
 }
 
-fn subscriptions(all: &[Value]) -> String {
+impl ParkedWork for DeadLetters<'_> {
+    const NOUN: &'static str = "messages";
+    type Id = String;
+    type Details = ParkedAggregateDetails;
+
+    fn page(&self, _: Option<&str>) -> Result<Page<Self::Details>, Failure> {
+        let list = self.node.get::<ParkedAggregateList>(&self.path)?;
+        Ok((list.value.dead_letters, None))
+    }
+
+    fn subject(details: &Self::Details) -> Option<String> {
+        let state = match details.state {
+            _ if details.provisional => " (provisional)",
+            ParkedState::Retrying => " (retrying)",
+            ParkedState::Parked => "",
+        };
+        Some(format!("{}{state}", details.event))
+    }
+
+    fn resolve(&self, id: &String, action: Action) -> Result<Report, Failure> {
+        let path = format!("{}/{}/{action}", self.path, encoded(id));
+        let letter = self.node.post::<ParkedAggregate>(&path, "")?;
+        let aggregate = printable(&letter.details.event.aggregate());
+        Ok(letter.report(match action {
+            Action::Skip => format!(
+                "skipped the failed message of {aggregate}; its dead letter goes away once its later messages are \
+                 delivered\n"
+            ),
+            Action::Retry => format!(
+                "delivering {aggregate} again; its dead letter goes away once its messages are delivered\n"
+            ),
+        }))
+    }
+
+    fn resolve_all(&self, action: Action) -> Result<Report, Failure> {
+        let path = format!("{}/{action}", self.path);
+        let started = self.node.post::<ParkedAggregateList>(&path, "")?;
+        Ok(started.report(match started.dead_letters.len() {
+            0 => "no dead letters are waiting\n".to_owned(),
+            count if action == Action::Skip => format!(
+                "failed messages skipped: {count}; each dead letter goes away once its aggregate's later messages \
+                 are delivered\n"
+            ),
+            1 => "delivering 1 aggregate again; its dead letter goes away once its messages are delivered\n".to_owned(),
+            count => format!(
+                "delivering {count} aggregates again; each dead letter goes away once its aggregate's messages are \
+                 delivered\n"
+            ),
+        }))
+    }
+}
+
+fn render(all: &[Subscription]) -> String {
     if all.is_empty() {
         return "no subscriptions\n".to_owned();
     }
-    let row = |it: &Value| {
-        let seconds = it["lag"]["seconds"].as_f64().unwrap_or(0.0);
+    let row = |it: &Subscription| {
+        let lag = it.delivery.lag;
         vec![
-            cell(&it["name"]),
-            cell(&it["publication"]),
-            it["sink"].as_str().unwrap_or("(pull)").to_owned(),
-            cell(&it["state"]),
-            format!("{} events, {seconds:.1} s", it["lag"]["events"]),
-            cell(&it["parked"]),
-            cell(&it["breaker"]),
+            it.name.clone(),
+            it.publication.clone(),
+            it.sink.as_deref().unwrap_or("(pull)").to_owned(),
+            variant_name(it.state),
+            format!("{} events, {:.1} s", lag.events, lag.seconds),
+            it.delivery.parked.to_string(),
+            variant_name(it.delivery.breaker),
         ]
     };
     let header = [
@@ -220,14 +233,17 @@ fn subscriptions(all: &[Value]) -> String {
     ];
     let mut text = String::new();
     table(&mut text, &header, all.iter().map(row).collect());
-    for subscription in all {
-        for field in ["paused_reason", "last_error", "unavailable_shards"] {
-            let value = &subscription[field];
-            if !value.is_null() && *value != json!([]) {
-                let (name, label) = (cell(&subscription["name"]), field.replace('_', " "));
-                let note = output::printable(&format!("{name}: {label}: {}", cell(value)));
+    for it in all {
+        let shards = &it.unavailable_shards;
+        let shards = (!shards.is_empty()).then(|| json!(shards).to_string());
+        for (label, note) in [
+            ("paused reason", &it.paused_reason),
+            ("last error", &it.delivery.last_error),
+            ("unavailable shards", &shards),
+        ] {
+            if let Some(note) = note {
                 // Writing to a string cannot fail.
-                writeln!(text, "{note}").ok();
+                writeln!(text, "{}: {label}: {}", it.name, printable(note)).ok();
             }
         }
     }

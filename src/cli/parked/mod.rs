@@ -1,13 +1,16 @@
-//! What `parked`, `retry` and `skip` have in common for effects, projections, subscriptions and sources: the
-//! arguments that select items, and the list.
+//! `parked`, `retry` and `skip`, for effects, projections, subscriptions and sources alike.
 
 use std::error::Error;
+use std::fmt;
 use std::str::FromStr;
 
 use clap::Args;
+use phalanx_answers::parked::Parked;
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::table::{cell, table};
+use super::ask::{Failure, Report};
+use super::table::{cell, or_dash, table};
 
 /// The arguments of `retry` and `skip`.
 #[derive(Debug, Args)]
@@ -24,76 +27,90 @@ where
     pub(super) all: bool,
 }
 
-/// Whose items are listed.
+/// What to do with a parked item. It is displayed as the last segment of the route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Retry,
+    Skip,
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Retry => "retry",
+            Self::Skip => "skip",
+        })
+    }
+}
+
+/// Some parked items, and the cursor of the next page if there may be one.
+pub(super) type Page<Details> = (Vec<Parked<Details>>, Option<String>);
+
+/// The parked items of the effects, or of one view, subscription or source. An implementation knows its family's
+/// routes and words.
+pub(super) trait ParkedWork {
+    /// What the items are called, in the plural.
+    const NOUN: &str;
+    type Id: FromStr<Err: Error + Send + Sync> + Clone + Send + Sync + 'static;
+    type Details: Serialize;
+
+    fn page(&self, cursor: Option<&str>) -> Result<Page<Self::Details>, Failure>;
+
+    /// What an item is, unless its id says so.
+    fn subject(details: &Self::Details) -> Option<String>;
+
+    fn resolve(&self, id: &Self::Id, action: Action) -> Result<Report, Failure>;
+
+    fn resolve_all(&self, action: Action) -> Result<Report, Failure>;
+
+    /// Reads every page, and reports the items as one table or one JSON document.
+    fn list(&self) -> Result<Report, Failure> {
+        let (mut items, mut cursor) = self.page(None)?;
+        while let Some(next) = cursor {
+            let more;
+            (more, cursor) = self.page(Some(&next))?;
+            items.extend(more);
+        }
+        let row = |item: &Parked<Self::Details>| {
+            let reason = Vec::from_iter(item.reason.split_whitespace()).join(" ");
+            let reason = match Self::subject(&item.details) {
+                Some(subject) => format!("{subject}: {reason}"),
+                None => reason,
+            };
+            vec![item.id.clone(), or_dash(item.parked_at), reason]
+        };
+        let mut text = String::new();
+        if items.is_empty() {
+            text = format!("no parked {}\n", Self::NOUN);
+        } else {
+            let rows = items.iter().map(row).collect();
+            table(&mut text, &["ID", "PARKED AT", "REASON"], rows);
+        }
+        Ok(Report::new(text, json!({"parked": items}).to_string()))
+    }
+
+    fn retry(&self, selection: &Selection<Self::Id>) -> Result<Report, Failure> {
+        match &selection.id {
+            Some(id) => self.resolve(id, Action::Retry),
+            None => self.resolve_all(Action::Retry),
+        }
+    }
+
+    fn skip(&self, selection: &Selection<Self::Id>) -> Result<Report, Failure> {
+        match &selection.id {
+            Some(id) => self.resolve(id, Action::Skip),
+            None => self.resolve_all(Action::Skip),
+        }
+    }
+}
+
+/// Whose items are listed as untyped JSON.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Owner {
     Effects,
-    Projection,
-    Subscription,
-    Source,
 }
 
 impl Owner {
-    /// The field of the node's answer that holds the items.
-    fn field(self) -> &'static str {
-        match self {
-            Self::Effects => "effects",
-            Self::Projection | Self::Subscription => "dead_letters",
-            Self::Source => "parked",
-        }
-    }
-
-    fn noun(self) -> &'static str {
-        match self {
-            Self::Effects => "effects",
-            Self::Projection => "events",
-            Self::Subscription | Self::Source => "messages",
-        }
-    }
-
-    /// The cursor for the page after this one, if there may be one.
-    fn next_cursor(self, page: &Value) -> Option<String> {
-        match self {
-            Self::Effects => page["next_cursor"].as_str().map(str::to_owned),
-            Self::Projection => Some(cell(&page[self.field()].as_array()?.last()?["id"])),
-            Self::Subscription | Self::Source => None,
-        }
-    }
-
-    /// Replaces the number of a view's parked event with its aggregate, because each node numbers those events itself.
-    fn with_common_id(self, mut item: Value) -> Value {
-        if matches!(self, Self::Projection) {
-            let (kind, id) = (cell(&item["aggregate_type"]), cell(&item["aggregate_id"]));
-            item["id"] = format!("{kind}/{id}").into();
-        }
-        item
-    }
-
-    /// Says what the item is, unless its id does, and why it is parked.
-    fn reason(self, item: &Value) -> String {
-        let field = |name: &str| cell(&item[name]);
-        let what = match self {
-            Self::Source => return field("reason"),
-            Self::Effects => format!("{} to {}", field("command"), field("target")),
-            Self::Projection | Self::Subscription => format!(
-                "{} {} of {}/{}",
-                item["event_type"].as_str().unwrap_or("event"),
-                field("sequence_number"),
-                field("aggregate_type"),
-                field("aggregate_id")
-            ),
-        };
-        let state = if item["provisional"] == true {
-            " (provisional)"
-        } else if item["state"] == "retrying" {
-            " (retrying)"
-        } else {
-            ""
-        };
-        let reason = Vec::from_iter(field("reason").split_whitespace()).join(" ");
-        format!("{what}{state}: {reason}")
-    }
-
     /// Reads every page, and renders the items as a table or as JSON. `read` gets the cursor of each later page.
     pub(super) fn list<E>(
         self,
@@ -103,9 +120,8 @@ impl Owner {
         let (mut items, mut cursor) = (Vec::new(), None);
         loop {
             let page = read(cursor.as_deref())?;
-            let found = page[self.field()].as_array().into_iter().flatten();
-            items.extend(found.map(|it| self.with_common_id(it.clone())));
-            cursor = self.next_cursor(&page);
+            items.extend(page["effects"].as_array().into_iter().flatten().cloned());
+            cursor = page["next_cursor"].as_str().map(str::to_owned);
             if cursor.is_none() {
                 break;
             }
@@ -114,9 +130,18 @@ impl Owner {
             return Ok(format!("{}\n", json!({"parked": items})));
         }
         if items.is_empty() {
-            return Ok(format!("no parked {}\n", self.noun()));
+            return Ok("no parked effects\n".to_owned());
         }
-        let row = |it: &Value| vec![cell(&it["id"]), cell(&it["parked_at"]), self.reason(it)];
+        let row = |it: &Value| {
+            let [id, command, target, reason] =
+                ["id", "command", "target", "reason"].map(|name| cell(&it[name]));
+            let reason = Vec::from_iter(reason.split_whitespace()).join(" ");
+            vec![
+                id,
+                "-".to_owned(),
+                format!("{command} to {target}: {reason}"),
+            ]
+        };
         let mut text = String::new();
         table(
             &mut text,
@@ -131,17 +156,44 @@ impl Owner {
 mod tests {
     use super::*;
 
+    struct TwoPages;
+
+    impl ParkedWork for TwoPages {
+        const NOUN: &str = "effects";
+        type Id = String;
+        type Details = ();
+
+        fn page(&self, cursor: Option<&str>) -> Result<Page<()>, Failure> {
+            let item = Parked {
+                id: "e".to_owned(),
+                details: (),
+                reason: "too\ndeep\u{1b}".to_owned(),
+                parked_at: None,
+            };
+            Ok(match cursor {
+                None => (Vec::new(), Some("c".to_owned())),
+                Some("c") => (vec![item], None),
+                Some(_) => unreachable!(),
+            })
+        }
+
+        fn subject((): &()) -> Option<String> {
+            Some("Pay to wallet/w".to_owned())
+        }
+
+        fn resolve(&self, _: &String, _: Action) -> Result<Report, Failure> {
+            unreachable!()
+        }
+
+        fn resolve_all(&self, _: Action) -> Result<Report, Failure> {
+            unreachable!()
+        }
+    }
+
     #[test]
     fn the_list_goes_on_past_an_empty_page_and_a_reason_stays_on_its_line() {
-        let effect =
-            json!({"id": "e", "command": "Pay", "target": "wallet/w", "reason": "too\ndeep\u{1b}"});
-        let text = Owner::Effects.list::<()>(false, |cursor| match cursor {
-            None => Ok(json!({"effects": [], "next_cursor": "c"})),
-            Some("c") => Ok(json!({"effects": [effect], "next_cursor": null})),
-            Some(_) => Err(()),
-        });
         assert_eq!(
-            text.unwrap(),
+            TwoPages.list().unwrap().text,
             "ID  PARKED AT  REASON\ne   -          Pay to wallet/w: too deep\\u{1b}\n"
         );
     }

@@ -7,8 +7,10 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use phalanx_answers::projections::{Activity, ProjectionStatus, RebuildStatus};
 
-use super::{Failed, Named, Projection, Projections, REQUEST_TIMEOUT, Rebuild, read, verbatim};
+use super::{Named, other_writer};
+use crate::cli::ask::{Answer, Failure, Report};
 use crate::cli::progress::{ProgressLine, WithoutTerminal, bar};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -30,42 +32,35 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn run(&self) -> Result<String, Failed> {
-        let named = &self.named;
+    pub(super) fn run(&self) -> Result<Report, Failure> {
         // Remember the current build number: if it has changed when the rebuild ends, the rebuild succeeded.
         let before = self.fetch()?;
-        let begun = named.node.post(&named.path("/rebuild"), REQUEST_TIMEOUT);
-        match begun {
-            Err(failed) if self.wait && failed.refusal().as_deref() == Some("rebuild-running") => {}
-            Err(failed) => return Err(failed),
-            Ok(answer) if !self.wait => {
-                return named.node.show(&answer, |projection: &Projection| {
-                    let (name, node_flags) = (&projection.name, named.node.node_flags());
-                    format!(
-                        "{name} is being rebuilt; `phalanx projections list {node_flags}` shows the \
-                         progress\n"
-                    )
-                });
+        match self.named.act("/rebuild") {
+            Err(failure) if self.wait && failure.has_code("rebuild-running") => {}
+            Err(failure) => return Err(failure),
+            Ok(status) if !self.wait => {
+                let (name, node_flags) = (&status.name, self.named.target.node_flags());
+                return Ok(status.report(format!(
+                    "{name} is being rebuilt; `phalanx projections list {node_flags}` shows the progress\n"
+                )));
             }
             Ok(_) => {}
         }
         self.follow(&before)
     }
 
-    fn fetch(&self) -> Result<Projection, Failed> {
-        let node = &self.named.node;
-        read(&node.get(&self.named.path(""))?)
+    fn fetch(&self) -> Result<Answer<ProjectionStatus>, Failure> {
+        self.named.target.node().get(&self.named.path(""))
     }
 
     /// The node that writes the projection's store, if it is not the queried node. This takes an extra request, since
     /// only `/v1/projections` reports it. Returns `None` on errors too, so that `--wait` continues.
-    fn other_writer(&self, projection: &Projection) -> Option<u64> {
-        let answer = self.named.node.get("/v1/projections").ok()?;
-        read::<Projections>(&answer).ok()?.other_writer(projection)
+    fn other_writer(&self, projection: &ProjectionStatus) -> Option<u64> {
+        other_writer(&self.named.target.list().ok()?.value, projection)
     }
 
     /// Polls until the rebuild has ended.
-    fn follow(&self, before: &Projection) -> Result<String, Failed> {
+    fn follow(&self, before: &ProjectionStatus) -> Result<Report, Failure> {
         let mut progress = ProgressLine::new(WithoutTerminal::Every(PRINT_INTERVAL));
         let mut failures = 0;
         let started = Instant::now();
@@ -97,33 +92,28 @@ impl Arguments {
         progress.finish();
         let name = &ended.name;
         if ended.build == before.build {
-            if self.named.node.json {
-                let answer = self.named.node.get(&self.named.path(""))?;
-                return Err(Failed::Incomplete(verbatim(&answer)));
-            }
-            return Err(Failed::Incomplete(format!(
-                "the rebuild of {name} did not complete, and the old rows are still \
-                 served\nthe node's log says why; fix that and rebuild again"
-            )));
-        }
-        if self.named.node.json {
-            let answer = self.named.node.get(&self.named.path(""))?;
-            return Ok(verbatim(&answer));
+            return Err(Failure::Incomplete {
+                why: format!(
+                    "the rebuild of {name} did not complete, and the old rows are still \
+                     served\nthe node's log says why; fix that and rebuild again"
+                ),
+                body: Some(ended.body),
+            });
         }
         let seconds = started.elapsed().as_secs_f64();
-        Ok(format!(
+        Ok(ended.report(format!(
             "{name} is rebuilt (waited {seconds:.1} s); queries now use the new rows\n"
-        ))
+        )))
     }
 }
 
 /// A rebuild's progress as text.
-pub(crate) fn progress_text(rebuild: &Rebuild) -> String {
+pub(crate) fn progress_text(rebuild: &RebuildStatus) -> String {
     let left = match rebuild.seconds_left {
         Some(seconds) => format!(", {} left", time(seconds)),
         None => String::new(),
     };
-    let Rebuild {
+    let RebuildStatus {
         percent,
         events_per_second,
         ..
@@ -133,7 +123,7 @@ pub(crate) fn progress_text(rebuild: &Rebuild) -> String {
 
 /// Formats the progress of a rebuild that runs on node `writer`. The percentage is only a lower bound, because the
 /// queried node cannot see the rows still buffered in the writer's memory.
-pub(super) fn lower_bound(rebuild: &Rebuild, writer: u64) -> String {
+pub(super) fn lower_bound(rebuild: &RebuildStatus, writer: u64) -> String {
     format!("at least {:.1} %, see --node {writer}", rebuild.percent)
 }
 
@@ -151,8 +141,8 @@ fn time(seconds: f64) -> String {
 
 /// The progress line of `--wait`.
 pub(super) fn line(
-    projection: &Projection,
-    rebuild: &Rebuild,
+    projection: &ProjectionStatus,
+    rebuild: &RebuildStatus,
     other_writer: Option<u64>,
     is_terminal: bool,
 ) -> String {
@@ -161,7 +151,7 @@ pub(super) fn line(
         Some(writer) => lower_bound(rebuild, writer),
         None => progress_text(rebuild),
     };
-    if projection.state == "paused" {
+    if projection.state == Activity::Paused {
         words.push_str(", paused until `phalanx projections resume`");
     }
     if is_terminal {
@@ -188,12 +178,9 @@ mod tests {
 
     #[test]
     fn a_rebuild_without_a_rate_names_no_time() {
-        let mut rebuild = Rebuild {
+        let mut rebuild = RebuildStatus {
             percent: 12.34,
-            events_left: 877,
-            events_per_second: 0.0,
-            seconds_left: None,
-            failure: None,
+            ..RebuildStatus::default()
         };
         assert_eq!(progress_text(&rebuild), "12.3 %, 0 events/s");
         rebuild.events_per_second = 100.4;

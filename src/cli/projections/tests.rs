@@ -5,7 +5,7 @@ use super::*;
 fn named() -> Named {
     Named {
         name: "accounts".to_owned(),
-        node: Node {
+        target: Target {
             url: "http://n:1".to_owned(),
             node: None,
             json: false,
@@ -14,7 +14,7 @@ fn named() -> Named {
 }
 
 const LIST: &str = r#"{"node":2,"stores":[],"unavailable":[],"projections":[
-    {"name":"account_totals","description":"d","version":3,"build":7,"state":"failing","kept_rows":true,
+    {"node":2,"name":"account_totals","description":"d","version":3,"build":7,"state":"failing","kept_rows":true,
      "store":"default","whole":true,
      "aggregate_types":["account"],"lag":{"events":12,"seconds":0.25},"events_handled":5,
      "events_per_second":1234.5,"dead_letters":1,"rebuild":{"version":4,"percent":50.0,
@@ -23,19 +23,19 @@ const LIST: &str = r#"{"node":2,"stores":[],"unavailable":[],"projections":[
 
 #[test]
 fn the_table_lines_up_and_names_what_fails() {
-    let node = named().node;
-    let text = node.show(LIST.as_bytes(), listed).unwrap();
+    let named = named();
+    let parse = |body: &str| named.target.node().parse::<ProjectionList>(body.into());
+    let list = parse(LIST).unwrap();
     assert_eq!(
-        text,
+        listed(&list),
         "PROJECTION      VERSION  STATE    LAG  SECONDS  EVENTS/S  PARKED  REBUILD                       STORE\n\
          account_totals  3        failing  12   0.2      1234      1       50.0 %, 5 events/s, 2 s left  default\n\
          account_totals still has rows written by earlier code; rebuild it to replace them\n\
          account_totals, shard 0: no space\n\
          account_totals, rebuild: no room\n"
     );
-    let json = Node { json: true, ..node };
-    assert_eq!(json.show(LIST.as_bytes(), listed).unwrap().trim_end(), LIST);
-    assert!(named().node.show(b"<html>", listed).is_err());
+    assert_eq!(list.body, LIST.as_bytes());
+    assert!(parse("<html>").is_err());
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn a_name_stays_within_its_segment() {
     let mut named = named();
     assert_eq!(named.path("/pause"), "/v1/projections/accounts/pause");
     named.name = "../x y".to_owned();
-    assert_eq!(named.path(""), "/v1/projections/%2E%2E%2Fx%20y");
+    assert_eq!(named.path(""), "/v1/projections/..%2Fx%20y");
     named.name = "account_totals".to_owned();
     assert_eq!(named.path(""), "/v1/projections/account_totals");
 }
@@ -57,8 +57,8 @@ fn a_rebuild_on_another_node_names_that_node() {
         let mut list: serde_json::Value = serde_json::from_str(LIST).unwrap();
         list["projections"][0]["store"] = "shared".into();
         list["stores"] = serde_json::json!([
-            {"name": "default", "standing": {"state": "writing"}},
-            {"name": "shared", "standing": {"writer": writer}},
+            {"name": "default", "kind": "sqlite", "standing": {"state": "writing"}},
+            {"name": "shared", "kind": "postgres", "standing": {"state": "following", "writer": writer}},
         ]);
         let text = listed(&serde_json::from_value(list).unwrap());
         assert!(text.contains(expected), "{text}");
@@ -67,7 +67,7 @@ fn a_rebuild_on_another_node_names_that_node() {
 
 #[test]
 fn waiting_for_a_rebuild_on_another_node_shows_a_lower_bound() {
-    let list: Projections = serde_json::from_str(LIST).unwrap();
+    let list: ProjectionList = serde_json::from_str(LIST).unwrap();
     let projection = &list.projections[0];
     let running = projection.rebuild.as_ref().unwrap();
     let line = |writer, is_terminal| rebuild::line(projection, running, writer, is_terminal);

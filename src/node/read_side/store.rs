@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::views::{DEFAULT_STORE, ProjectionRegistry};
+use phalanx_answers::projections::StoreRole;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_projection::{
-    Coverage, NodeOptions, Projections, StartError, StoreAddress, StoreRole, ViewLocation, Views,
+    Coverage, NodeOptions, Projections, StartError, StoreAddress, ViewLocation, Views,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};

@@ -17,14 +17,16 @@ use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
 use phalanx_actors::runtime::inboxes::InboxDefinition;
+use phalanx_answers::sources::{Inbox, InboxList};
 use phalanx_auth::Need;
 use phalanx_inbox::{Context, InboxReply, MAX_EVENTS, MessageError, Request};
 use phalanx_net::webhook_signature;
-use serde_json::{Value, json};
+use serde_json::json;
 
 pub use self::source_inbox::connect_sources;
 use crate::api::app::{App, unknown_names};
 use crate::api::extract::{AppState, NoQuery, Segments};
+use crate::api::subscriptions::publications::event_type;
 use crate::api::{Endpoint, access, roles};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -42,12 +44,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let event = object(&["specversion", "source", "id", "type"], attributes);
     let mut batch = array(event.clone());
     batch["maxItems"] = MAX_EVENTS.into();
-    let all = object(&["inboxes"], json!({"inboxes": array(any_object())}));
     vec![
         Endpoint::get("/v1/inboxes", list)
             .access(Permission::Authenticated, NodeRole::Any)
             .describe("listInboxes", Tag::INBOXES, "List the inboxes")
-            .reply_schema(200, "The inboxes, with their events and JSON Schemas.", all)
+            .reply::<InboxList>(200, "The inboxes, with their events and JSON Schemas.")
             .problems(&[400]),
         Endpoint::post(PATH, receive)
             .access(Permission::Inbox, NodeRole::Gateway)
@@ -76,16 +77,15 @@ fn context(app: &App) -> Context<'_> {
 }
 
 async fn list(State(app): AppState, _: NoQuery) -> Answered {
-    let describe = |inbox: &InboxDefinition| {
-        let events = inbox.events.iter();
-        let events = events
-            .map(|it| json!({"type": it.name, "description": it.description, "schema": it.schema}));
-        let events: Vec<Value> = events.collect();
-        json!({"name": inbox.name, "description": inbox.description, "events": events, "plain": inbox.is_plain})
+    let describe = |inbox: &InboxDefinition| Inbox {
+        name: inbox.name.to_owned(),
+        description: inbox.description.to_owned(),
+        events: inbox.events.iter().map(event_type).collect(),
+        plain: inbox.is_plain,
     };
     let types = app.router.current_types();
-    let all: Vec<Value> = types.inboxes().iter().map(|it| describe(it)).collect();
-    rendered(&json!({"inboxes": all}))
+    let inboxes = types.inboxes().iter().map(|it| describe(it)).collect();
+    rendered(&InboxList { inboxes })
 }
 
 /// Whether admission may let a request through without a token or a principal, because the handler will check

@@ -11,10 +11,14 @@ use axum::extract::State;
 use http::header::LOCATION;
 use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
-use phalanx_outbox::{AckToken, Operations, OutboxError, Parked, Pull, Pulled, Refusal, StartAt};
+use phalanx_answers::subscriptions::{
+    DefinitionBody, ExtendedLease, ParkedAggregate, ParkedAggregateList, SeekBody, Subscription,
+    SubscriptionList,
+};
+use phalanx_outbox::{AckToken, Operations, OutboxError, Pull, Pulled, Refusal, StartAt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::access;
 use super::app::App;
@@ -28,7 +32,7 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
 use crate::routes::operation::{
-    Tag, any_object, array, integer, limit, nullable_string, object, query, reference, string,
+    Tag, any_object, array, limit, nullable_string, object, query, reference, string,
 };
 use crate::routes::{NodeRole, Permission};
 
@@ -42,8 +46,6 @@ const MAX_LIMIT: u64 = 1000;
 pub(crate) const PROBLEMS: &[u16] = &[400, 404, 408, 409, 413, 415, 500, 503, 504, 507];
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let subscription = || reference("Subscription");
-    let list_of = |name: &str, item| object(&[name], json!({name: array(reference(item))}));
     let batch = json!({"events": array(reference("PublicEvent")), "ack_token": nullable_string()});
     let switch = |path, paused, id, summary| {
         Endpoint::post(path, move |app, name, query| {
@@ -51,7 +53,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         })
         .access(Permission::Operate, NodeRole::Any)
         .describe(id, Tag::SUBSCRIPTIONS, summary)
-        .reply_schema(200, "The subscription's new state.", subscription())
+        .reply::<Subscription>(200, "The subscription's new state.")
     };
     let attempt = |path, skip, id, summary| {
         Endpoint::post(path, move |app, names, query| {
@@ -59,7 +61,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         })
         .access(Permission::Operate, NodeRole::Any)
         .describe(id, Tag::SUBSCRIPTIONS, summary)
-        .reply_schema(200, "The parked message.", reference("ParkedAggregate"))
+        .reply::<ParkedAggregate>(200, "The parked message.")
     };
     let attempt_all = |path, skip, id, summary| {
         Endpoint::post(path, move |app, name, query| {
@@ -68,11 +70,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         .access(Permission::Operate, NodeRole::Any)
         .describe(id, Tag::SUBSCRIPTIONS, summary)
         .details("Ignores parked messages that are already being retried.")
-        .reply_schema(
-            200,
-            "The parked messages whose retry has started.",
-            list_of("dead_letters", "ParkedAggregate"),
-        )
+        .reply::<ParkedAggregateList>(200, "The parked messages whose retry has started.")
     };
     let all = [
         Endpoint::get("/v1/subscriptions", list)
@@ -82,11 +80,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::SUBSCRIPTIONS,
                 "List the subscriptions",
             )
-            .reply_schema(
-                200,
-                "All subscriptions.",
-                list_of("subscriptions", "Subscription"),
-            ),
+            .reply::<SubscriptionList>(200, "All subscriptions."),
         Endpoint::get("/v1/subscriptions/{subscription}", show)
             .access(Permission::Operate, NodeRole::Any)
             .describe(
@@ -94,7 +88,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::SUBSCRIPTIONS,
                 "Show a subscription",
             )
-            .reply_schema(200, "The subscription's state and lag.", subscription()),
+            .reply::<Subscription>(200, "The subscription's state and lag."),
         Endpoint::put("/v1/subscriptions/{subscription}", create)
             .access(Permission::Operate, NodeRole::Any)
             .describe(
@@ -103,8 +97,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Create a subscription",
             )
             .body::<DefinitionBody>()
-            .reply_schema(200, "The subscription already exists.", subscription())
-            .reply_schema(201, "Created.", subscription()),
+            .reply::<Subscription>(200, "The subscription already exists.")
+            .reply::<Subscription>(201, "Created."),
         Endpoint::delete("/v1/subscriptions/{subscription}", delete)
             .access(Permission::Operate, NodeRole::Any)
             .describe(
@@ -134,7 +128,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .details("Drops the subscription's parked messages in each shard whose position changes.")
             .body::<SeekBody>()
-            .reply_schema(200, "The subscription's new state.", subscription()),
+            .reply::<Subscription>(200, "The subscription's new state."),
         Endpoint::get(
             "/v1/subscriptions/{subscription}/dead-letters",
             dead_letters,
@@ -145,11 +139,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             Tag::SUBSCRIPTIONS,
             "List the parked messages",
         )
-        .reply_schema(
-            200,
-            "The parked aggregates.",
-            list_of("dead_letters", "ParkedAggregate"),
-        ),
+        .reply::<ParkedAggregateList>(200, "The parked aggregates."),
         attempt(
             "/v1/subscriptions/{subscription}/dead-letters/{letter}/retry",
             false,
@@ -209,40 +199,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("extendLease", Tag::SUBSCRIPTIONS, "Extend a batch's lease")
             .details("Renews the lease for the duration that the pull requested. The token stays the same.")
             .body::<ExtendBody>()
-            .reply_schema(
-                200,
-                "The lease's remaining time.",
-                object(&["lease_ms"], json!({"lease_ms": integer()})),
-            ),
+            .reply::<ExtendedLease>(200, "The lease's remaining time."),
     ];
     all.map(|endpoint| endpoint.problems(PROBLEMS)).into()
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct DefinitionBody {
-    publication: String,
-    /// Without a sink, consumers pull.
-    #[schemars(default, with = "String")]
-    sink: Option<String>,
-    /// `now`, `start`, or comma-separated positions.
-    #[schemars(default, with = "String")]
-    start: Option<String>,
 }
 
 impl RequestBody for DefinitionBody {
     const EXPECTED: &str =
         r#"{"publication": "<name>", "sink": "<optional name>", "start": "now"}"#;
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct SeekBody {
-    /// `now`, `start`, or comma-separated positions.
-    #[serde(alias = "start", alias = "position")]
-    to: String,
 }
 
 impl RequestBody for SeekBody {
@@ -291,7 +255,8 @@ fn decoded(segment: &str) -> Cow<'_, str> {
 }
 
 async fn list(State(app): AppState, _: NoQuery) -> Answered {
-    rendered(&json!({"subscriptions": operations(&app)?.list(None).await?}))
+    let subscriptions = operations(&app)?.list(None).await?;
+    rendered(&SubscriptionList { subscriptions })
 }
 
 async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
@@ -328,7 +293,8 @@ async fn seek(
 }
 
 async fn dead_letters(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
-    letter_list(&operations(&app)?.dead_letters(&decoded(&name)).await?)
+    let dead_letters = operations(&app)?.dead_letters(&decoded(&name)).await?;
+    rendered(&ParkedAggregateList { dead_letters })
 }
 
 async fn retry(
@@ -338,7 +304,7 @@ async fn retry(
     skip: bool,
 ) -> Answered {
     let (outbox, name) = (operations(&app)?, decoded(&name));
-    rendered(&letter(&outbox.retry(&name, &decoded(&id), skip).await?))
+    rendered(&outbox.retry(&name, &decoded(&id), skip).await?)
 }
 
 async fn retry_all(
@@ -349,7 +315,7 @@ async fn retry_all(
 ) -> Answered {
     let (outbox, name) = (operations(&app)?, decoded(&name));
     match Box::pin(outbox.retry_all(&name, skip)).await {
-        Ok(started) => letter_list(&started),
+        Ok(dead_letters) => rendered(&ParkedAggregateList { dead_letters }),
         Err(OutboxError::Failed(failure)) => {
             let partly =
                 "some retries may have started: list the parked messages, and repeat the request";
@@ -371,8 +337,8 @@ async fn extend(
 ) -> Answered {
     let (outbox, name) = (operations(&app)?, decoded(&name));
     let token = ack_token(&body.ack_token)?;
-    let lease = outbox.extend(&name, token).await?;
-    rendered(&json!({"lease_ms": lease.as_millis()}))
+    let lease_ms = outbox.extend(&name, token).await?.as_millis();
+    rendered(&ExtendedLease { lease_ms })
 }
 
 async fn acknowledge(
@@ -481,25 +447,6 @@ fn start_at(text: &str, pointer: &'static str) -> Result<StartAt, Problem> {
             }
         },
     }
-}
-
-fn letter_list(letters: &[Parked]) -> Answered {
-    rendered(&json!({"dead_letters": letters.iter().map(letter).collect::<Vec<_>>()}))
-}
-
-fn letter(parked: &Parked) -> Value {
-    json!({
-        "id": parked.id,
-        "state": if parked.is_retrying { "retrying" } else { "parked" },
-        "provisional": parked.is_provisional,
-        "aggregate_type": parked.aggregate_type,
-        "aggregate_id": parked.aggregate_id,
-        "sequence_number": parked.sequence_number,
-        "event_type": parked.event_type,
-        "attempts": parked.attempts,
-        "parked_at": parked.parked_at,
-        "reason": parked.reason,
-    })
 }
 
 impl From<OutboxError> for Box<Problem> {

@@ -16,8 +16,9 @@ use std::time::Duration;
 use axum::extract::State;
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
+use phalanx_answers::projections::Lag;
 use phalanx_projection::{
-    Access, Freshness, Lag, MAX_DEPTH, MAX_OFFSET, MAX_TOTAL, ReportKind, ViewError, Views,
+    Access, Freshness, MAX_DEPTH, MAX_OFFSET, MAX_TOTAL, ReportKind, ViewError, Views,
 };
 use serde_json::Value;
 use serde_json::json;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::StreamName;
+use phalanx_answers::subscriptions::BreakerState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::policy::{Attempts, Counts, Failure, Permit, Policy, Verdict};
-use crate::calls::BreakerState;
 
 #[derive(Debug)]
 pub(crate) struct Breaker {

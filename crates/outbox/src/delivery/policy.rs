@@ -10,11 +10,10 @@ mod tests;
 
 use std::time::Duration;
 
+use phalanx_answers::subscriptions::BreakerState;
 use phalanx_base::util::Backoff;
 use phalanx_base::util::circuit::{Circuit, FIRST_ATTEMPT_INTERVAL};
 use tokio::time::Instant;
-
-use crate::calls::BreakerState;
 
 pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETRY_DELAY);

@@ -1,12 +1,11 @@
 //! The calls about sources that the leader of shard 0 answers, and their errors.
 
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_answers::sources::{ParkedMessage, SourceMove, SourceStatus};
 use phalanx_cluster::routing::calls::{self, Json, ServiceCall};
 use serde::{Deserialize, Serialize};
 
-use super::seek::{SeekRefusal, SeekTarget, SourceMove};
-use super::status::SourceStatus;
-use crate::source_state::ParkedMessage;
+use super::seek::{SeekRefusal, SeekTarget};
 
 pub(super) type Reply<T> = calls::Reply<Result<T, SourceRefusal>, Json>;
 

@@ -18,6 +18,7 @@ impl Holds {
         let mut holds = Self::default();
         let partition = batch.first().map(|it| it.partition);
         for ParkedEntry { message, lanes, .. } in stored.unresolved() {
+            let message = &message.details;
             let is_in_batch = batch
                 .binary_search_by_key(&message.offset, |it| it.offset)
                 .is_ok();

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use metrics::Counter;
+use phalanx_answers::sources::{SourcePartition, SourceState, SourceStatus};
 use phalanx_base::settings::{SourceSettings, SourceStart};
 use tokio::time::Instant;
 
@@ -20,7 +21,7 @@ use super::inbox::{MessageOutcome, SourceMessage};
 use super::parking;
 use super::reader::{Fetched, ReadError, Topic};
 use super::seek::{SeekError, SeekRefusal};
-use super::status::{Blocker, SourcePartition, SourceState, SourceStatus, message_counter};
+use super::status::{Blocker, configured, message_counter};
 use crate::source_state::{Awaits, Fingerprint, MAX_PARKED, Parking, ShardPositions, StoredSource};
 
 /// How many messages, starting at the partition's current offset, are considered for the next batch.
@@ -589,9 +590,10 @@ impl Progress {
     /// The offsets of the partition's messages that are parked as too early.
     pub(super) fn early(&self, partition: u32) -> impl Iterator<Item = u64> {
         let entries = self.stored.unresolved();
-        let early = entries
-            .filter(move |it| it.awaits == Awaits::Event && it.message.partition == partition);
-        early.map(|it| it.message.offset)
+        let early = entries.filter(move |it| {
+            it.awaits == Awaits::Event && it.message.details.partition == partition
+        });
+        early.map(|it| it.message.details.offset)
     }
 
     pub(super) fn watches(&mut self, partition: u32) -> &mut Watches {
@@ -603,7 +605,7 @@ impl Progress {
     }
 
     pub(super) fn status(&self) -> SourceStatus {
-        let mut status = SourceStatus::configured(&self.name, &self.settings);
+        let mut status = configured(&self.name, &self.settings);
         let common = self.blocker();
         if let Some((state, reason)) = common.clone() {
             status.report(state, reason);

@@ -5,7 +5,6 @@ use std::str::FromStr;
 
 use jiff::Timestamp;
 use phalanx_actors::request::Failure;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::calls::{SourceError, not_ready};
@@ -112,33 +111,6 @@ fn checked(offsets: BTreeMap<u32, u64>, topic: &Topic) -> Result<BTreeMap<u32, u
         }
     }
     Ok(offsets)
-}
-
-/// What a seek did to one partition. The counts are differences of offsets, like the lag.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct SourceMove {
-    pub partition: u32,
-    /// The next offset to handle when the source was paused.
-    pub from: u64,
-    /// The next offset to handle now.
-    pub to: u64,
-    /// How many offsets will not be read.
-    pub skipped: u64,
-    /// How many offsets before `from` will be read.
-    pub repeated: u64,
-}
-
-impl SourceMove {
-    pub(super) fn new(partition: u32, from: u64, to: u64) -> Self {
-        Self {
-            partition,
-            from,
-            to,
-            skipped: to.saturating_sub(from),
-            repeated: from.saturating_sub(to),
-        }
-    }
 }
 
 /// Why a source was not moved.

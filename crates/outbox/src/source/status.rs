@@ -1,8 +1,7 @@
 //! The status of a source, as the API and the metrics show it.
 
+use phalanx_answers::sources::{SourceState, SourceStatus};
 use phalanx_base::settings::SourceSettings;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 phalanx_actors::declare_metrics! {
     /// Messages that a source has finished with: `handled`, `ignored` or `parked`. Those that are read again after a
@@ -20,96 +19,24 @@ phalanx_actors::declare_metrics! {
     fn source_paused(source) -> Gauge = "phalanx_source_paused";
 }
 
-/// The state of a source. `waiting`: a message will be tried again after a retryable rejection, or an open Kafka
-/// transaction holds back messages. `failing`: an error occurred, and the source retries by itself. `stopped`: an
-/// operator must act. `held`: the cluster is a standby or is sealed. If several states apply, the last one in the list
-/// of values is shown.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
-#[serde(rename_all = "lowercase")]
-#[schemars(inline)]
-pub enum SourceState {
-    Running,
-    Waiting,
-    Failing,
-    Stopped,
-    Paused,
-    Held,
-}
-
 /// A state other than `Running`, with its reason.
 pub(super) type Blocker = (SourceState, String);
 
-/// A Kafka topic or a JetStream stream that feeds an inbox.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct SourceStatus {
-    pub name: String,
-    /// `kafka` or `nats`.
-    pub kind: String,
-    /// The topic or the stream.
-    pub topic: String,
-    pub inbox: String,
-    pub state: SourceState,
-    /// Why the source is not running.
-    pub reason: Option<String>,
-    /// The member that reads the source.
-    pub node: Option<u64>,
-    /// How many offsets the source is behind the broker, or null if that is unknown.
-    pub lag: Option<u64>,
-    /// The number of parked messages.
-    pub parked: u64,
-    /// How many later messages wait for the parked ones. They follow once those are retried or skipped.
-    #[serde(default)]
-    pub blocked: u64,
-    /// The ids of the parked and blocked messages that the last resume has dropped, because it accepted a replaced
-    /// topic. Omitted if there are none, or once another member reads the source.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub dropped: Vec<String>,
-    pub partitions: Vec<SourcePartition>,
-}
-
-/// One partition of a source. A JetStream stream has only partition 0.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct SourcePartition {
-    pub partition: u32,
-    /// The next offset to handle.
-    pub offset: u64,
-    /// The offset after the broker's last message, or null if it is unknown.
-    pub end: Option<u64>,
-    pub lag: Option<u64>,
-    pub state: SourceState,
-    pub reason: Option<String>,
-    /// Whether the partition is stopped until an operator resumes the source with `accept_gap`.
-    pub has_gap: bool,
-}
-
-impl SourceStatus {
-    /// A status with only the fields that come from the settings filled in.
-    pub(super) fn configured(name: &str, settings: &SourceSettings) -> Self {
-        Self {
-            name: name.to_owned(),
-            kind: settings.kind_name().to_owned(),
-            topic: settings.topic_or_stream().to_owned(),
-            inbox: settings.inbox.clone(),
-            state: SourceState::Running,
-            reason: None,
-            node: None,
-            lag: None,
-            parked: 0,
-            blocked: 0,
-            dropped: Vec::new(),
-            partitions: Vec::new(),
-        }
-    }
-
-    /// Sets the state and its reason, but only if `state` comes later in `SourceState` than the current one.
-    pub(super) fn report(&mut self, state: SourceState, reason: String) {
-        if state > self.state {
-            (self.state, self.reason) = (state, Some(reason));
-        }
+/// A status with only the fields that come from the settings filled in.
+pub(super) fn configured(name: &str, settings: &SourceSettings) -> SourceStatus {
+    SourceStatus {
+        name: name.to_owned(),
+        kind: settings.kind_name().to_owned(),
+        topic: settings.topic_or_stream().to_owned(),
+        inbox: settings.inbox.clone(),
+        state: SourceState::Running,
+        reason: None,
+        node: None,
+        lag: None,
+        parked: 0,
+        blocked: 0,
+        dropped: Vec::new(),
+        partitions: Vec::new(),
     }
 }
 

@@ -50,7 +50,7 @@ fn a_restore_parks_a_message_again_if_its_retry_was_lost() {
         entry.retried = retried_at.map(|position| ShardPositions::from([(1, position)]));
     }
     let source = restored(&source, 8);
-    let parked: Vec<u64> = source.parked().map(|it| it.offset).collect();
+    let parked: Vec<u64> = source.parked().map(|it| it.details.offset).collect();
     assert_eq!((source.offset(0), parked), (8, vec![1, 3]));
 }
 

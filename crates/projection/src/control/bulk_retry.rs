@@ -7,6 +7,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use phalanx_answers::projections::RetriedAll;
 use tokio::time::Instant;
 
 use crate::query::views::Views;
@@ -43,22 +44,6 @@ impl fmt::Display for RetryCursor {
     }
 }
 
-/// The result of one `retry_all` call.
-#[derive(Debug, Default)]
-pub struct RetriedAll {
-    pub attempted: u64,
-    /// How many of the attempted dead letters are still unresolved.
-    pub failed: u64,
-    /// How many events the retries handled.
-    pub handled: u64,
-    /// How many events were left out.
-    pub skipped: u64,
-    /// The reason for the first failure.
-    pub reason: Option<String>,
-    /// The cursor to pass to the next call. `None` when nothing is left to retry.
-    pub next: Option<RetryCursor>,
-}
-
 impl Views {
     /// Retries or skips up to `limit` dead letters, resuming at `cursor`.
     #[doc(hidden)]
@@ -85,7 +70,7 @@ impl Views {
             Err(error) if all.attempted == 0 => return Err(error),
             // After partial progress, return the cursor instead of the error, so that the caller can resume. If the
             // error persists, the next call reports it.
-            Ok(false) | Err(_) => all.next = Some(cursor),
+            Ok(false) | Err(_) => all.next_cursor = Some(cursor.to_string()),
         }
         Ok(all)
     }

@@ -5,17 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use phalanx_answers::projections::ProjectionStatus;
 use tokio::sync::Notify;
 
-use super::status::ProjectionStatus;
 use crate::query::views::Views;
-use crate::state::coverage::Coverage;
 use crate::state::metrics::{self, show_store, show_whole};
 
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Periodically updates the gauges and starts any view maintenance that is due. Runs until the task is aborted.
-pub(crate) async fn run(views: Views, store: String, upkeep_due: Arc<Notify>) {
+pub(crate) async fn run(views: Views, upkeep_due: Arc<Notify>) {
     let mut rounds = tokio::time::interval(GAUGE_INTERVAL);
     let mut last = tokio::time::Instant::now();
     let mut before: BTreeMap<&str, u64> = BTreeMap::new();
@@ -46,20 +45,17 @@ pub(crate) async fn run(views: Views, store: String, upkeep_due: Arc<Notify>) {
             let rate = since as f64 / seconds;
             entry.rate.store(rate.to_bits(), Ordering::Relaxed);
         }
-        show_all(&views, &store);
+        show_all(&views);
     }
 }
 
-pub(crate) fn show_all(views: &Views, store: &str) {
-    for status in views.statuses() {
+pub(crate) fn show_all(views: &Views) {
+    let store = &views.0.store;
+    for entry in views.0.entries.all() {
         // A view moving between stores exists in both; only the destination reports it.
-        let entry = views.0.entries.get(status.name);
-        if entry.is_none_or(|it| it.definition().store() != store) {
-            continue;
+        if entry.definition().store() == store {
+            show(entry.name, &views.status_of(&entry));
         }
-        show(&status);
-        let is_whole = views.coverage(status.name) == Some(Coverage::Whole);
-        show_whole(status.name, is_whole);
     }
     show_store(store, views.standing().state);
 }
@@ -68,8 +64,8 @@ pub(crate) fn show_all(views: &Views, store: &str) {
     clippy::cast_precision_loss,
     reason = "gauges are floats, and need not be exact"
 )]
-fn show(status: &ProjectionStatus) {
-    let name = status.name;
+fn show(name: &'static str, status: &ProjectionStatus) {
+    show_whole(name, status.whole);
     metrics::handled_events(name).increment(0);
     metrics::lag_events(name).set(status.lag.events as f64);
     metrics::lag_seconds(name).set(status.lag.seconds);

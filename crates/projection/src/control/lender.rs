@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
+use phalanx_answers::projections::StoreRole;
 use tokio::time::Instant;
 
 use crate::pipeline::supervisor::SupervisorMessage;
@@ -24,7 +25,6 @@ use crate::query::views::Shared;
 use crate::state::build::{Build, BuildId};
 use crate::state::entry::Entry;
 use crate::state::loan::{Holder, Loan, Offer, SessionId, ViewCode};
-use crate::state::store_status::StoreRole;
 
 /// How often the writer reconsiders which nodes should project which shards.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);

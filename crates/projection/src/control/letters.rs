@@ -5,40 +5,15 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::request::FailureKind;
-use serde::Serialize;
+use phalanx_answers::parked::FailedEvent;
+use phalanx_answers::projections::{DeadLetter, DeadLetterDetails, Retried};
 
 use crate::pipeline::projector::{ProjectorError, ProjectorMessage, Reply};
-use crate::pipeline::retry::Retried;
 use crate::pipeline::supervisor::SupervisorMessage;
 use crate::query::views::{Shared, Views};
 use crate::state::build::{Build, Waiting};
 use crate::state::error::{OperationError, StoreError};
 use crate::store::dead_letters::{self, StoredDeadLetter};
-
-/// An event that a view could not process. The view also holds back all later events of the same aggregate.
-#[derive(Debug, Clone, Serialize)]
-pub struct DeadLetter {
-    /// The dead letter's id.
-    pub id: i64,
-    /// The type of the aggregate.
-    pub aggregate_type: String,
-    /// The id of the aggregate.
-    pub aggregate_id: String,
-    /// The event's place in its stream.
-    pub sequence_number: u64,
-    /// The event's position in its shard.
-    pub position: String,
-    /// The event type; `None` if the event is unreadable.
-    pub event_type: Option<String>,
-    /// The event's timestamp.
-    pub time: Timestamp,
-    /// Why the view could not process the event.
-    pub reason: String,
-    /// How many times the view has tried to process the event.
-    pub attempts: u32,
-    /// When the view began to hold back this aggregate's events.
-    pub parked_at: Timestamp,
-}
 
 impl From<StoredDeadLetter> for DeadLetter {
     fn from(letter: StoredDeadLetter) -> Self {
@@ -51,15 +26,19 @@ impl From<StoredDeadLetter> for DeadLetter {
         };
         Self {
             id: letter.id,
-            aggregate_type: name.map_or("", |name| name.aggregate_type()).to_owned(),
-            aggregate_id: name.map_or("", |name| name.id()).to_owned(),
-            sequence_number: letter.sequence_number,
-            position: position.to_string(),
-            event_type: letter.event_type,
-            time: time(letter.time_us),
+            details: DeadLetterDetails {
+                event: FailedEvent {
+                    aggregate_type: name.map_or("", |name| name.aggregate_type()).to_owned(),
+                    aggregate_id: name.map_or("", |name| name.id()).to_owned(),
+                    sequence_number: letter.sequence_number,
+                    event_type: letter.event_type,
+                    attempts: letter.attempts,
+                },
+                position: position.to_string(),
+                time: time(letter.time_us),
+            },
             reason: letter.reason,
-            attempts: letter.attempts,
-            parked_at: time(letter.parked_us),
+            parked_at: Some(time(letter.parked_us)),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use phalanx_answers::projections::{StoreRole, StoreStatus};
 use phalanx_base::util::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,7 +20,6 @@ use crate::query::views::{Shared, Views};
 use crate::state::build::{Build, BuildId};
 use crate::state::entry::{Entry, Rebuild};
 use crate::state::error::{OperationError, StoreError};
-use crate::state::store_status::{StoreRole, StoreStatus};
 
 /// How long nodes that share a database may still query a replaced build.
 const OLD_BUILD_GRACE_PERIOD: Duration = Duration::from_secs(5);

@@ -27,6 +27,7 @@ use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::Table;
 use phalanx_actors::replay::ports::FeedCursor;
 use phalanx_actors::views::ProjectionDefinition;
+use phalanx_answers::projections::StoreRole;
 use phalanx_base::util::Backoff;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::log_throttle::LogThrottle;
@@ -40,7 +41,6 @@ use crate::state::build::{Build, BuildId};
 use crate::state::entry::Entry;
 use crate::state::error::{OperationError, StoreError};
 use crate::state::purges::{Positions, Purges};
-use crate::state::store_status::StoreRole;
 use crate::state::stored::StoredBuild;
 use crate::store::purges::{self, Inventory};
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use phalanx_actors::views::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_answers::projections::StoreRole;
 
 use crate::pipeline::plan::Planned;
 use crate::pipeline::work::Control;
@@ -15,7 +16,6 @@ use crate::query::views::{Shared, Views};
 use crate::state::build::Build;
 use crate::state::entry::Entry;
 use crate::state::error::StoreError;
-use crate::state::store_status::StoreRole;
 
 #[derive(Debug)]
 pub(crate) struct Definitions {

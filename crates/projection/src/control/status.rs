@@ -1,105 +1,15 @@
 //! The status of projections, as reported to operators.
 
-use phalanx_actors::names::ShardId;
+use phalanx_answers::projections::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
 use phalanx_base::timeline::events_between;
-use serde::Serialize;
 
 use crate::query::views::Views;
 use crate::state::build::{Build, Progress};
+use crate::state::coverage::Coverage;
 use crate::state::entry::{Entry, Rebuild, Withheld};
-use crate::state::lag::{Lag, Reached};
+use crate::state::lag::Reached;
 use crate::state::notes::Comparison;
 use crate::store::sqlite::alarm::CorruptionAlarm;
-
-/// A projection's state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Activity {
-    /// The projection applies events as they commit.
-    Running,
-    /// An operator has paused the projection.
-    Paused,
-    /// Some of its projectors are failing and being restarted.
-    Failing,
-    /// The view is being rebuilt, because its rows come from another version or differ from what a replay produces.
-    Outdated,
-    /// The SQLite file is being checked. Queries are served after at most `projections.check_wait_ms`.
-    Checking,
-    /// The SQLite file was corrupt. No queries are served until it is rebuilt.
-    Repairing,
-}
-
-/// A projection as it is on this node.
-#[derive(Debug, Clone, Serialize)]
-pub struct ProjectionStatus {
-    /// The name of the projection and its view.
-    pub name: &'static str,
-    /// The view's description.
-    pub description: &'static str,
-    /// The version of the rows that answer queries.
-    pub version: u32,
-    /// The id of the set of tables that serves queries. It increases with each rebuild.
-    pub build: i64,
-    /// The projection's state.
-    pub state: Activity,
-    /// The aggregate types that the projection subscribes to.
-    pub aggregate_types: Vec<&'static str>,
-    /// How far the projection is behind the log.
-    pub lag: Lag,
-    /// The number of events handled since the node started.
-    pub events_handled: u64,
-    /// The recent rate of handled events, including a rebuild's.
-    pub events_per_second: f64,
-    /// The number of aggregates with a dead letter.
-    pub dead_letters: u64,
-    /// The number of events that operators have skipped, and that the rows therefore lack.
-    pub skipped_events: u64,
-    /// The rebuild in progress, if any.
-    pub rebuild: Option<RebuildStatus>,
-    /// The progress of each shard.
-    pub shards: Vec<ShardStatus>,
-    /// Whether the view still has rows written by older code, because a deployment skipped the rebuild.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub kept_rows: bool,
-    /// Whether a replay with this binary gives other shared rows than the stored ones.
-    #[serde(skip)]
-    pub differs: bool,
-}
-
-/// The progress of a rebuild.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct RebuildStatus {
-    /// The version that is being built.
-    pub version: u32,
-    /// How much of the journal has been read, from 0 to 100.
-    pub percent: f64,
-    /// The number of events left to read.
-    pub events_left: u64,
-    /// The rebuild's average read rate.
-    pub events_per_second: f64,
-    /// The estimated time left; `None` until there is a rate.
-    pub seconds_left: Option<f64>,
-    /// The error that is stalling the rebuild in a shard, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub failure: Option<String>,
-}
-
-/// The progress of a shard.
-#[derive(Debug, Clone, Serialize)]
-pub struct ShardStatus {
-    /// The shard's id.
-    pub shard: ShardId,
-    /// The position up to which the view has applied this shard's events.
-    pub reached: u64,
-    /// The position of this shard's last committed event.
-    pub committed: u64,
-    /// The node that projects this shard into the view, or that last did so. Applies only to a shared database.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub node: Option<u64>,
-    /// The error of this shard's projector, if its last attempt failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub failure: Option<String>,
-}
 
 #[doc(hidden)]
 impl Views {
@@ -126,7 +36,7 @@ impl Views {
         self.0.entries.get(name).map(|entry| self.status_of(&entry))
     }
 
-    fn status_of(&self, entry: &Entry) -> ProjectionStatus {
+    pub(super) fn status_of(&self, entry: &Entry) -> ProjectionStatus {
         // Read `rebuild` before `live`. Otherwise, a rebuild that finishes between the two reads would appear in
         // neither.
         let rebuild = entry.rebuild.lock().clone();
@@ -173,12 +83,17 @@ impl Views {
             Activity::Running
         };
         ProjectionStatus {
-            name: entry.name,
-            description: entry.definition().description,
+            node: self.0.node,
+            name: entry.name.to_owned(),
+            description: entry.definition().description.to_owned(),
             version: live.version,
             build: live.id,
             state,
-            aggregate_types: entry.definition().aggregate_types().collect(),
+            aggregate_types: entry
+                .definition()
+                .aggregate_types()
+                .map(str::to_owned)
+                .collect(),
             // On a standby cluster, this excludes the cluster's lag behind its source cluster, which has its own status
             // and alerts.
             lag: reached.lag(&live, &*self.0.feed, &*self.0.clock),
@@ -191,7 +106,12 @@ impl Views {
             rebuild: rebuild.map(|rebuild| self.rebuild_status(&rebuild)),
             shards,
             kept_rows: first_code.is_some_and(|code| code < entry.definition().kept_rows()),
+            store: self.0.store.clone(),
+            whole: entry.coverage() == Coverage::Whole,
             differs: comparison == Some(Comparison::Differs),
+            // The handler sets these two, because they depend on the node's other stores and on its policy.
+            moving_to: None,
+            skip_refusal: None,
         }
     }
 

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use phalanx_answers::projections::StoreRole;
 use phalanx_base::util::Backoff;
 
 use super::sampling::SampleError;
@@ -26,7 +27,6 @@ use crate::state::build::Build;
 use crate::state::entry::Entry;
 use crate::state::error::OperationError;
 use crate::state::notes::{BuildNotes, Note};
-use crate::state::store_status::StoreRole;
 
 /// How many dead letters are read at a time.
 const PAGE_LETTERS: u32 = 256;

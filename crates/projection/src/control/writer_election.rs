@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_answers::projections::StoreRole;
 use phalanx_base::util::Backoff;
 use sqlx::postgres::PgConnection;
 use tokio::time::Instant;
@@ -38,7 +39,6 @@ use crate::state::demand::LockDemandGuard;
 use crate::state::entry::Rebuild;
 use crate::state::error::{OperationError, StoreError};
 use crate::state::lag::Reached;
-use crate::state::store_status::StoreRole;
 use crate::store::postgres::server::{Owner, ShardEnd, WriterLock, is_schema_missing};
 use crate::store::postgres::session::{Connector, narrow_encoding};
 

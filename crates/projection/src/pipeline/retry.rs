@@ -15,7 +15,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{BoxFuture, Streams};
 use phalanx_actors::request::Failure;
 use phalanx_actors::views::DecodedEvent;
-use serde::Serialize;
+use phalanx_answers::projections::{ParkedEvent, Retried};
 
 use super::projector::ProjectorError;
 use super::working_set::WorkingSet;
@@ -30,32 +30,6 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 
 const CANNOT_SKIP: &str = "a state view cannot skip an event; the parked event will be resolved when a later \
     event or a code change makes the aggregate's state produce a valid row";
-
-/// The outcome of retrying or skipping a dead letter.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Retried {
-    /// Whether the dead letter is gone and the aggregate is projected normally again.
-    pub resolved: bool,
-    /// How many events the retry handled.
-    pub handled: u64,
-    /// Whether the failed event was left out. A later one may be parked in its place.
-    pub skipped: bool,
-    /// The event on which the attempt failed, and which is now parked.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub parked: Option<ParkedEvent>,
-    /// Why the attempt failed, if it did.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
-}
-
-/// The event of an aggregate that a retry or a skip has left parked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct ParkedEvent {
-    /// The event's place in its stream.
-    pub sequence_number: u64,
-    #[serde(skip)]
-    pub(crate) time_us: i64,
-}
 
 /// Writes retries into the cluster's log.
 pub trait RetryRecorder: Debug + Send + Sync {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::views::ProjectionDefinition;
+use phalanx_answers::projections::StoreRole;
 use phalanx_base::util::Backoff;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -26,7 +27,6 @@ use super::projector::{Projector, ProjectorContext, ProjectorMessage};
 use super::work::{Control, LoanWork};
 use crate::state::build::{Build, BuildId, Progress};
 use crate::state::loan::Loan;
-use crate::state::store_status::StoreRole;
 
 const TASK: &str = "projector-supervisor";
 /// The longest pause before a restart; also the pause while the store cannot be read.

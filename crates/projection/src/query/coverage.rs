@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
+use phalanx_answers::projections::StoreRole;
 use tokio::time::Instant;
 
 use super::views::Views;
@@ -12,7 +13,6 @@ use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 use crate::state::lag::Reached;
 use crate::state::reader_activity::CATCH_UP_TIMEOUT;
-use crate::state::store_status::StoreRole;
 
 impl Views {
     /// Returns how up to date the view's rows are, or `None` if there is no such view.

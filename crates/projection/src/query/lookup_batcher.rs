@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::Position;
+use phalanx_answers::projections::Lag;
 use tokio::sync::oneshot;
 
 use super::live::Offsets;
@@ -16,7 +17,7 @@ use super::views::Views;
 use crate::state::build::BuildId;
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
-use crate::state::lag::{HeldBack, Lag};
+use crate::state::lag::HeldBack;
 use crate::store::sql::TableSql;
 
 /// The maximum number of lookups per store query.

@@ -9,6 +9,7 @@ use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::projection::{Key, Value};
 use phalanx_actors::replay::ports::Streams;
 use phalanx_actors::views::{Halt, Loaded, ProjectionDefinition, Workspace, owner_of};
+use phalanx_answers::projections::Lag;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -19,7 +20,7 @@ use super::views::{Freshness, Views};
 use crate::pipeline::retry::StreamPage;
 use crate::pipeline::workers::{Job, Workers};
 use crate::state::error::ViewError;
-use crate::state::lag::{HeldBack, Lag};
+use crate::state::lag::HeldBack;
 use crate::state::reader_activity::CATCH_UP_TIMEOUT;
 
 #[derive(Debug)]

@@ -143,8 +143,7 @@ impl Views {
             let (rows, linked) = ((view, &selection), (linked.collect(), grants));
             let found = self.held_back_from_query(reader.connection(), builds, rows, linked);
             (own, held) = Box::pin(found).await?;
-            (session.set_aside)
-                .map_or(Ok(()), |it| it.refuse(held, builds.lag(self).with(held)))?;
+            (session.set_aside).map_or(Ok(()), |it| it.refuse(held, builds.lag(self) + held))?;
         }
         let total = match wants_total {
             false => Total::NotWanted,
@@ -172,7 +171,7 @@ impl Views {
         let page = Page {
             rows,
             next_cursor,
-            lag: builds.lag(self).with(held),
+            lag: builds.lag(self) + held,
         };
         let page = CountedPage {
             page,
@@ -399,8 +398,9 @@ impl<'a> PageWriter<'a> {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_answers::projections::Lag;
+
     use super::*;
-    use crate::state::lag::Lag;
 
     #[test]
     fn a_total_says_whether_it_was_capped() {

@@ -312,9 +312,9 @@ impl Views {
         let held =
             self.held_back_from_query(reader.connection(), builds, (view, &selection), linked);
         let held = Box::pin(held).await?.1.misleads_if(true);
-        (session.set_aside).map_or(Ok(()), |it| it.refuse(held, builds.lag(self).with(held)))?;
+        (session.set_aside).map_or(Ok(()), |it| it.refuse(held, builds.lag(self) + held))?;
         if !allows_parked {
-            held.refuse_misleading(builds.lag(self).with(held))?;
+            held.refuse_misleading(builds.lag(self) + held)?;
         }
         Box::pin(self.find_spellings(reader.connection(), build, &mut selection)).await?;
         for join in &mut joins {
@@ -360,7 +360,7 @@ impl Views {
             return Err(refused("limit", reason));
         }
         let is_outdated = session.builds.is_outdated();
-        let lag = session.builds.lag(self).with(held);
+        let lag = session.builds.lag(self) + held;
         let lag = lag.to_json(held.aggregates, is_outdated);
         let tail = format!(r#"],"next_cursor":null,"truncated":{truncated},"lag":{lag}}}"#);
         let body = [head.as_bytes(), &items.json, tail.as_bytes()].concat();

@@ -10,12 +10,13 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use phalanx_actors::transaction::MAX_ITEMS;
+use phalanx_answers::projections::Lag;
 use tokio::time::Instant;
 
 use super::views::{REPLICA_MOVE_TIMEOUT, Views};
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
-use crate::state::lag::{HeldBack, Lag};
+use crate::state::lag::HeldBack;
 use crate::store::dead_letters;
 
 /// A write that a client has asked for, and that a dead letter keeps out of a view.

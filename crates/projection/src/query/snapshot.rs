@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::Position;
 use phalanx_actors::projection::{ColumnType, Value};
+use phalanx_answers::projections::Lag;
 use tokio::sync::SemaphorePermit;
 
 use super::live::{LiveCursor, Offsets};
@@ -13,7 +14,7 @@ use super::views::{Deadlines, Freshness, Views};
 use crate::state::build::Build;
 use crate::state::entry::Entry;
 use crate::state::error::{StoreError, ViewError};
-use crate::state::lag::{Lag, Reached};
+use crate::state::lag::Reached;
 use crate::store::database::{Connection, Interruptible, Reader};
 use crate::store::fields::Fields;
 

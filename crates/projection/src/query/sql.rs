@@ -74,9 +74,8 @@ impl Views {
         for (build, reached) in builds.with_letters() {
             let held = self.held_back(reader.connection(), build, reached, Reach::default());
             let held = Box::pin(held).await?.misleads_if(!query.allows_parked);
-            (session.set_aside)
-                .map_or(Ok(()), |it| it.refuse(held, builds.lag(self).with(held)))?;
-            held.refuse_misleading(builds.lag(self).with(held))?;
+            (session.set_aside).map_or(Ok(()), |it| it.refuse(held, builds.lag(self) + held))?;
+            held.refuse_misleading(builds.lag(self) + held)?;
         }
         let tables = self.definitions(builds, &words);
         let text = format!("WITH {tables} SELECT * FROM ({body}) AS result");

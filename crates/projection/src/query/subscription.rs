@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use phalanx_actors::names::Position;
 use phalanx_actors::projection::Key;
+use phalanx_answers::projections::{StoreRole, StoreStatus};
 use tokio::sync::watch;
 
 use super::json::append_value;
@@ -23,7 +24,6 @@ use crate::state::changes::{ChangeCursor, Changes, RowChanges};
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 use crate::state::reader_activity::SubscriberGuard;
-use crate::state::store_status::{StoreRole, StoreStatus};
 
 /// A cursor from which a client resumes a view's changes.
 #[derive(Debug, Clone, PartialEq, Eq)]

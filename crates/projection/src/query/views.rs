@@ -14,6 +14,7 @@ use phalanx_actors::projection::{Key, Table, Value};
 use phalanx_actors::replay::ports::{Clock, Feed, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::views::Dialect;
+use phalanx_answers::projections::{Lag, StoreRole, StoreStatus};
 use phalanx_base::timeline::{Mode, Timeline};
 use tokio::time::Instant;
 
@@ -31,9 +32,9 @@ use crate::state::coverage::Coverage;
 use crate::state::demand::LockDemand;
 use crate::state::entry::{Entries, Entry, Withheld};
 use crate::state::error::{StoreError, ViewError};
-use crate::state::lag::{Lag, Reached};
+use crate::state::lag::Reached;
 use crate::state::reader_activity::{CATCH_UP_TIMEOUT, ReaderActivity};
-use crate::state::store_status::{StoreRole, StoreStatus, StoreStatusCell};
+use crate::state::store_status::StoreStatusCell;
 use crate::store::database::Readers;
 use crate::store::postgres;
 use crate::store::sql::TableSql;
@@ -58,6 +59,10 @@ pub struct Views(pub(crate) Arc<Shared>);
 /// The state shared by all `Views` handles.
 #[derive(Debug)]
 pub(crate) struct Shared {
+    /// This node's id.
+    pub(crate) node: u64,
+    /// The store's name.
+    pub(crate) store: String,
     pub(crate) entries: Entries,
     pub(crate) on_demand: OnDemand,
     /// Locked while view builds are planned, started or stopped. The value is the number of deployments so far.
@@ -283,7 +288,7 @@ impl Views {
             let held = held.misleads_if(is_named || members.is_none());
             Ok(LookedUp {
                 members,
-                lag: lag.with(held),
+                lag: lag + held,
                 held,
                 is_outdated,
                 offsets: offsets.clone(),

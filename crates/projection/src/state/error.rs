@@ -3,8 +3,7 @@
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::request::Failure;
-
-use super::lag::Lag;
+use phalanx_answers::projections::Lag;
 
 /// Why projections could not be started.
 #[derive(Debug, thiserror::Error)]

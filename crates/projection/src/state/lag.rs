@@ -1,39 +1,23 @@
 //! How far a view is behind.
 
+use std::ops::Add;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Clock, Feed, FeedCursor};
+use phalanx_answers::projections::Lag;
 use phalanx_base::timeline::events_between;
 use serde::{Deserialize, Serialize};
 
 use super::build::{Build, Progress};
 use super::error::ViewError;
 
-/// How far a view is behind what is committed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
-pub struct Lag {
-    /// Committed events that are not in the rows yet, as far as this node has heard of them. An upper bound: in each
-    /// shard, all events count from the first that the rows lack.
-    pub events: u64,
-    /// The age of the oldest unapplied event. If this node is cut off from the cluster, it is at least the duration of
-    /// that outage. In a standby cluster's responses, it is at least the standby's lag behind its source.
-    pub seconds: f64,
-}
+/// The lag of rows that also lack the events `held`.
+impl Add<HeldBack> for Lag {
+    type Output = Self;
 
-impl Lag {
-    /// The `lag` object of a response.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn to_json(self, dead_letters: u64, is_outdated: bool) -> serde_json::Value {
-        serde_json::json!({"events": self.events, "seconds": self.seconds, "dead_letters": dead_letters, "outdated": is_outdated})
-    }
-
-    /// The lag of rows that also lack the events `held`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with(self, held: HeldBack) -> Self {
+    fn add(self, held: HeldBack) -> Self {
         Self {
             events: self.events + held.events,
             seconds: self.seconds.max(held.seconds),

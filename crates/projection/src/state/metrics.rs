@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use metrics::Histogram;
 use phalanx_actors::views::DEFAULT_STORE;
-
-use super::store_status::StoreRole;
+use phalanx_answers::projections::StoreRole;
 
 phalanx_actors::declare_metrics! {
     /// Committed events not yet in the view.

@@ -4,35 +4,8 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
+use phalanx_answers::projections::{StoreRole, StoreStatus};
 use tokio::sync::watch;
-
-/// A node's role in the read-model store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum StoreRole {
-    /// The role is not known yet.
-    Starting,
-    /// This node writes the read models.
-    Writing,
-    /// This node only reads; another node, or none, writes.
-    Following,
-    /// The database cannot be read.
-    Away,
-}
-
-/// A node's role and its current error, if any.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct StoreStatus {
-    /// The role.
-    pub state: StoreRole,
-    /// The node that fills the read models, as far as this one knows.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub writer: Option<String>,
-    /// The last error, while it still applies.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
-}
 
 /// The shared, watchable status of the read-model store. Cheap to clone.
 #[derive(Debug, Clone)]

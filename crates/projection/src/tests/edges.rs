@@ -64,7 +64,7 @@ async fn a_long_text_keeps_nothing_from_its_view(mut world: World) {
     let letters = views.dead_letters("account_totals", 0, 9).await.unwrap();
     assert_eq!(letters.len(), usize::from(!fits));
     for letter in letters {
-        assert_eq!(letter.aggregate_id, "b-1");
+        assert_eq!(letter.details.event.aggregate_id, "b-1");
         assert!(letter.reason.contains("6000 bytes"), "{}", letter.reason);
         let skipped = views
             .retry("account_totals", letter.id, true)

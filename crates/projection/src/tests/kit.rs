@@ -15,6 +15,7 @@ use phalanx_actors::projection::{
 };
 use phalanx_actors::replay::ports::{BoxFuture, Streams, SystemClock};
 use phalanx_actors::views::ProjectionRegistry;
+use phalanx_answers::projections::Activity;
 use phalanx_domain::views::AccountTotals;
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{

@@ -147,17 +147,26 @@ async fn what_cannot_be_handled_is_set_aside_and_taken_in_later_in_order(mut wor
         .iter()
         .map(|l| {
             (
-                &*l.aggregate_id,
-                l.sequence_number,
-                l.attempts,
+                &*l.details.event.aggregate_id,
+                l.details.event.sequence_number,
+                l.details.event.attempts,
                 l.reason.contains("thirt"),
             )
         })
         .collect();
     told.sort_unstable();
     assert_eq!(told, [("a-1", 3, 1, true), ("a-2", 3, 1, true)]);
-    let letter = |id: &str| letters.iter().find(|l| l.aggregate_id == id).unwrap().id;
-    assert_eq!(letters[0].event_type.as_deref(), Some("MoneyDeposited"));
+    let letter = |id: &str| {
+        letters
+            .iter()
+            .find(|l| l.details.event.aggregate_id == id)
+            .unwrap()
+            .id
+    };
+    assert_eq!(
+        letters[0].details.event.event_type.as_deref(),
+        Some("MoneyDeposited")
+    );
     until("both are counted", async || {
         views.status("deposits").unwrap().dead_letters == 2
     })
@@ -168,8 +177,11 @@ async fn what_cannot_be_handled_is_set_aside_and_taken_in_later_in_order(mut wor
     assert!(!tried.resolved && tried.handled == 0, "{tried:?}");
     assert_eq!(all(views, "deposits", &world).await, expected);
     let again = views.dead_letters("deposits", 0, 10).await.unwrap();
-    let again = again.iter().find(|l| l.aggregate_id == "a-1").unwrap();
-    assert_eq!((again.id, again.attempts), (letter("a-1"), 2));
+    let again = again
+        .iter()
+        .find(|l| l.details.event.aggregate_id == "a-1")
+        .unwrap();
+    assert_eq!((again.id, again.details.event.attempts), (letter("a-1"), 2));
 
     // The dead letters survive a restart.
     projections.stop().await;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use phalanx_actors::views::ProjectionRegistry;
+use phalanx_answers::projections::{Activity, Lag};
 use phalanx_base::timeline::{ClusterRole, Mode};
 use phalanx_domain::views::{AccountTotals, Orders};
 use phalanx_domain::{Order, OrderEvent};

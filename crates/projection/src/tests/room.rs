@@ -1,6 +1,7 @@
 //! Read models leave disk space for commands, and keep their WAL short.
 
 use phalanx_actors::views::ProjectionRegistry;
+use phalanx_answers::projections::Activity;
 use phalanx_journal::MemoryDisk;
 
 use super::super::*;

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use harness::postgres::Postgres;
 use phalanx_actors::views::ProjectionRegistry;
+use phalanx_answers::projections::Activity;
 use phalanx_domain::views::MaintenanceJobs;
 use phalanx_domain::{Account, AccountEvent, WorkshopDay, WorkshopDayEvent};
 use serde_json::Value as Json;

@@ -12,6 +12,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::testkit::{Projecting, projecting};
+use phalanx_answers::projections::Activity;
 use phalanx_base::timeline::{ClusterRole, Mode, STANDBY_GAP, Timeline, gap_records};
 use phalanx_domain::{Account, AccountEvent, Customer, CustomerEvent, Order, OrderEvent};
 use phalanx_journal::Journal;

@@ -11,6 +11,7 @@ use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::{Projection, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::views::ProjectionRegistry;
+use phalanx_answers::projections::ShardStatus;
 use phalanx_domain::{Account, AccountEvent, Order, OrderEvent};
 use phalanx_journal::Journal;
 use tokio::sync::watch;

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use http::uri::{PathAndQuery, Uri};
 use http::{StatusCode, request};
 use percent_encoding::percent_decode_str;
+use phalanx_answers::projections::Lag;
 use phalanx_auth::{Caller, Match, Need};
-use phalanx_projection::{ColumnFilter, Lag, LinkGrants, RowFilter, ViewError, named_links};
+use phalanx_projection::{ColumnFilter, LinkGrants, RowFilter, ViewError, named_links};
 use serde_json::Value;
 
 use super::{caller, check, claims};

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use axum::extract::State;
 use http::Uri;
-use phalanx_actors::views::DEFAULT_STORE;
-use phalanx_projection::{
-    Coverage, OperationError, ProjectionStatus, RetryCursor, ViewError, Views,
+use phalanx_answers::projections::{
+    DeadLetterPage, ProjectionList, ProjectionStatus, Retried, RetriedAll, RetryReply,
 };
-use serde::Serialize;
+use phalanx_projection::{OperationError, RetryCursor, ViewError, Views};
 use serde_json::Value;
 use serde_json::json;
 
@@ -25,16 +24,13 @@ use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{
-    Tag, array, at_least, cursor, integer, limit, object, query, reference,
-};
+use crate::routes::operation::{Tag, at_least, cursor, limit, query};
 use crate::routes::{NodeRole, Permission};
 
 /// This timeout is long, because a retry also handles every event that the dead letter blocks.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let letters = json!({"node": integer(), "dead_letters": array(reference("DeadLetter"))});
     let after = json!({"type": "integer", "minimum": 0, "default": 0});
     let action = |path, action, id, summary| {
         Endpoint::post(path, move |app, name, query| act(app, name, query, action))
@@ -45,7 +41,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  the database. The response names the node that handled it.",
             )
             .parameters([node()])
-            .reply_schema(200, "The projection's new status.", reference("Projection"))
+            .reply::<ProjectionStatus>(200, "The projection's new status.")
             .problems(&[400, 404, 409, 500, 503, 504, 507])
     };
     let attempt = |path, skip, id, summary| {
@@ -57,7 +53,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         .details("With SQLite, each node numbers its parked events itself. So pass the `node` of the list.")
         .forward_timeout(RETRY_TIMEOUT)
         .parameters([node()])
-        .reply_schema(200, "The result.", reference("Retried"))
+        .reply::<RetryReply<Retried>>(200, "The result.")
         .problems(&[400, 404, 409, 500, 503, 504, 507])
     };
     let attempt_all = |path, skip, id, summary| {
@@ -75,7 +71,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .forward_timeout(RETRY_TIMEOUT)
             .parameters([node(), limit, cursor()])
-            .reply_schema(200, "The result.", reference("RetriedAll"))
+            .reply::<RetryReply<RetriedAll>>(200, "The result.")
             .problems(&[400, 404, 409, 500, 503, 504, 507])
     };
     vec![
@@ -83,17 +79,13 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Operate, NodeRole::Projections)
             .describe("listProjections", Tag::OPERATION, "List the projections")
             .parameters([node()])
-            .reply_schema(200, "The projections' status on one node.", list::schema())
+            .reply::<ProjectionList>(200, "The projections' status on one node.")
             .problems(&[400, 404, 503]),
         Endpoint::get("/v1/projections/{projection}", one)
             .access(Permission::Operate, NodeRole::Projections)
             .describe("readProjection", Tag::OPERATION, "Show one projection")
             .parameters([node()])
-            .reply_schema(
-                200,
-                "The projection's status on one node.",
-                reference("Projection"),
-            )
+            .reply::<ProjectionStatus>(200, "The projection's status on one node.")
             .problems(&[400, 404, 503]),
         action(
             "/v1/projections/{projection}/pause",
@@ -121,11 +113,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 limit(100),
                 query("after", "Only parked events with a larger id.", after),
             ])
-            .reply_schema(
-                200,
-                "Events that failed.",
-                object(&["node", "dead_letters"], letters),
-            )
+            .reply::<DeadLetterPage>(200, "Events that failed.")
             .problems(&[400, 404, 500, 503]),
         attempt(
             "/v1/projections/{projection}/dead-letters/{letter}/retry",
@@ -200,7 +188,10 @@ async fn dead_letters(State(app): AppState, Segments([name]): Segments<1>, uri: 
     let after = i64::try_from(after.transpose()?.unwrap_or(0)).unwrap_or(i64::MAX);
     let views = &find(&app, &name)?;
     let letters = views.dead_letters(&decoded(&name)?, after, limit).await?;
-    rendered(&json!({ "node": app.node_id, "dead_letters": letters }))
+    rendered(&DeadLetterPage {
+        node: app.node_id,
+        dead_letters: letters,
+    })
 }
 
 /// Retries a dead letter. With `skip`, drops the failed event and processes the aggregate's later ones.
@@ -215,9 +206,7 @@ async fn retry(
     let letter = decode(&letter).and_then(|letter| letter.parse().ok());
     let letter: i64 = letter.ok_or(OperationError::NoLetter)?;
     let retried = views.retry(&decoded(&name)?, letter, skip).await?;
-    let mut answer = json!(OfNode::new(&app, retried));
-    answer["cluster_wide"] = true.into();
-    rendered(&answer)
+    rendered(&RetryReply::new(app.node_id, retried))
 }
 
 /// [`retry`] for all dead letters.
@@ -241,16 +230,7 @@ async fn retry_all(
     let cursor = cursor.transpose()?;
     let (views, name) = (find(&app, &name)?, decoded(&name)?);
     let all = Box::pin(views.retry_all(&name, skip, cursor, limit)).await?;
-    rendered(&json!({
-        "node": app.node_id,
-        "attempted": all.attempted,
-        "failed": all.failed,
-        "handled": all.handled,
-        "skipped": all.skipped,
-        "reason": all.reason,
-        "cluster_wide": true,
-        "next_cursor": all.next.map(|cursor| cursor.to_string()),
-    }))
+    rendered(&RetryReply::new(app.node_id, all))
 }
 
 fn check_skip(app: &App, name: &str, skip: bool) -> Result<(), Box<Problem>> {
@@ -292,50 +272,16 @@ fn decoded(name: &str) -> Result<std::borrow::Cow<'_, str>, Box<Problem>> {
 
 fn show(app: &App, views: &Views, name: &str) -> Answered {
     let status = views.status(name).ok_or(OperationError::Unknown)?;
-    rendered(&OfNode::new(app, Status::new(app, views, status)))
+    rendered(&completed(app, status))
 }
 
-/// A projection's status, and whether its view has caught up on this node.
-#[derive(Serialize)]
-struct Status {
-    #[serde(flatten)]
-    status: ProjectionStatus,
-    store: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    moving_to: Option<&'static str>,
-    whole: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    skip_refusal: Option<String>,
-}
-
-impl Status {
-    fn new(app: &App, views: &Views, status: ProjectionStatus) -> Self {
-        let whole = views.coverage(status.name) == Some(Coverage::Whole);
-        let directory = app.views.directory();
-        let route = directory.routes.get(status.name);
-        Self {
-            store: route.map_or(DEFAULT_STORE, |it| &it.store).to_owned(),
-            moving_to: route.and_then(|it| it.moving_to),
-            skip_refusal: skip_refusal(app, status.name).filter(|_| status.dead_letters > 0),
-            status,
-            whole,
-        }
-    }
-}
-
-/// A response with the id of the node that produced it.
-#[derive(Serialize)]
-struct OfNode<T> {
-    node: u64,
-    #[serde(flatten)]
-    what: T,
-}
-
-impl<T> OfNode<T> {
-    fn new(app: &App, what: T) -> Self {
-        let node = app.node_id;
-        Self { node, what }
-    }
+/// Adds what the view's store does not know.
+fn completed(app: &App, mut status: ProjectionStatus) -> ProjectionStatus {
+    let directory = app.views.directory();
+    let route = directory.routes.get(&*status.name);
+    status.moving_to = route.and_then(|it| it.moving_to).map(str::to_owned);
+    status.skip_refusal = skip_refusal(app, &status.name).filter(|_| status.dead_letters > 0);
+    status
 }
 
 impl From<OperationError> for Box<Problem> {

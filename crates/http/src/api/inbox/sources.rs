@@ -2,12 +2,10 @@
 
 use axum::extract::State;
 use http::request::Parts;
-use phalanx_outbox::{
-    ParkedMessage, SeekError, SeekTarget, SourceAction, SourceError, SourceMove, SourceRefusal,
-    SourceStatus, Sources,
+use phalanx_answers::sources::{
+    ParkedMessageList, ResolvedMessage, SeekBody, SourceList, SourceMoves, SourceStatus,
 };
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use phalanx_outbox::{SeekError, SeekTarget, SourceAction, SourceError, SourceRefusal, Sources};
 use serde_json::json;
 
 use crate::api::Endpoint;
@@ -18,13 +16,12 @@ use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, object, query, string};
+use crate::routes::operation::{Tag, query};
 use crate::routes::{NodeRole, Permission};
 
 const PROBLEMS: &[u16] = &[400, 404, 409, 500, 503, 504];
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let resolved = || object(&["id"], json!({"id": string()}));
     let accept_gap = "If the broker has deleted unread messages, skips them and continues at its first available \
         offset.";
     let all = [
@@ -59,43 +56,17 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Operate, NodeRole::Any)
             .describe("retrySourceMessage", Tag::INBOXES, "Retry a parked message")
             .details("Reads the message from the broker again. If it still fails, the 409 has the full error.")
-            .reply_schema(200, "The inbox has handled the message.", resolved()),
+            .reply::<ResolvedMessage>(200, "The inbox has handled the message."),
         Endpoint::post("/v1/sources/{source}/parked/{message}/skip", skip)
             .access(Permission::Operate, NodeRole::Any)
             .describe("skipSourceMessage", Tag::INBOXES, "Skip a parked message")
-            .reply_schema(200, "The message is no longer parked.", resolved()),
+            .reply::<ResolvedMessage>(200, "The message is no longer parked."),
     ];
     all.map(|endpoint| endpoint.problems(PROBLEMS)).into()
 }
 
-/// The sources of the cluster.
-#[derive(Serialize, JsonSchema)]
-struct SourceList {
-    sources: Vec<SourceStatus>,
-}
-
-/// The parked messages of a source.
-#[derive(Serialize, JsonSchema)]
-struct ParkedMessageList {
-    parked: Vec<ParkedMessage>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct SeekBody {
-    /// `start`, `end`, an offset, offsets by partition such as `0:17,3:908`, or an RFC 3339 time.
-    to: String,
-}
-
 impl RequestBody for SeekBody {
     const EXPECTED: &str = r#"{"to": "<start, end, offsets or a time>"}"#;
-}
-
-/// The partitions that a seek covered.
-#[derive(Serialize, JsonSchema)]
-struct SourceMoves {
-    partitions: Vec<SourceMove>,
 }
 
 fn sources(app: &App) -> Result<&Sources, Problem> {
@@ -158,13 +129,13 @@ async fn parked(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery)
 async fn retry(State(app): AppState, Segments([name, id]): Segments<2>, _: NoQuery) -> Answered {
     let action = SourceAction::Retry(decoded(&id));
     sources(&app)?.act(&decoded(&name), action).await?;
-    rendered(&json!({"id": decoded(&id)}))
+    rendered(&ResolvedMessage { id: decoded(&id) })
 }
 
 async fn skip(State(app): AppState, Segments([name, id]): Segments<2>, _: NoQuery) -> Answered {
     let action = SourceAction::Skip(decoded(&id));
     sources(&app)?.act(&decoded(&name), action).await?;
-    rendered(&json!({"id": decoded(&id)}))
+    rendered(&ResolvedMessage { id: decoded(&id) })
 }
 
 impl From<SourceError> for Box<Problem> {

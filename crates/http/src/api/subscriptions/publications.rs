@@ -3,9 +3,11 @@
 use axum::extract::State;
 use http::StatusCode;
 use phalanx_actors::runtime::publications::PublicationDefinition;
+use phalanx_actors::runtime::types::VariantDescription;
+use phalanx_answers::subscriptions::{EventType, Publication, PublicationList};
 use schemars::Schema;
 use schemars::transform::{RecursiveTransform, Transform as _};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{PROBLEMS, decoded, operations};
 use crate::api::Endpoint;
@@ -14,14 +16,10 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered, typed};
 use crate::routes::operation::SCHEMA_JSON;
-use crate::routes::operation::{Response, Tag, any_object, array, object};
+use crate::routes::operation::{Response, Tag, any_object};
 use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let all = object(
-        &["publications"],
-        json!({"publications": array(any_object())}),
-    );
     vec![
         Endpoint::get("/v1/publications", list)
             .access(Permission::Authenticated, NodeRole::Any)
@@ -30,7 +28,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::SUBSCRIPTIONS,
                 "List the publications",
             )
-            .reply_schema(200, "The publications, with their events and JSON Schemas.", all)
+            .reply::<PublicationList>(200, "The publications, with their events and JSON Schemas.")
             .problems(PROBLEMS),
         Endpoint::get(
             "/v1/publications/{publication}/events/{event_type}/{version}",
@@ -53,21 +51,26 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 
 async fn list(State(app): AppState, _: NoQuery) -> Answered {
     let publications = operations(&app)?.publications();
-    let all: Vec<Value> = publications.iter().map(|it| describe(it)).collect();
-    rendered(&json!({"publications": all}))
+    let publications = publications.iter().map(|it| describe(it)).collect();
+    rendered(&PublicationList { publications })
 }
 
-fn describe(publication: &PublicationDefinition) -> Value {
-    let events = publication.events.iter();
-    let events = events
-        .map(|it| json!({"type": it.name, "description": it.description, "schema": it.schema}));
-    json!({
-        "name": publication.name,
-        "version": publication.version,
-        "description": publication.description,
-        "aggregate_types": publication.aggregate_types().collect::<Vec<_>>(),
-        "events": events.collect::<Vec<_>>(),
-    })
+fn describe(publication: &PublicationDefinition) -> Publication {
+    Publication {
+        name: publication.name.to_owned(),
+        version: publication.version,
+        description: publication.description.to_owned(),
+        aggregate_types: publication.aggregate_types().map(str::to_owned).collect(),
+        events: publication.events.iter().map(event_type).collect(),
+    }
+}
+
+pub(crate) fn event_type(event: &VariantDescription) -> EventType {
+    EventType {
+        name: event.name.clone(),
+        description: event.description.clone(),
+        schema: event.schema.clone(),
+    }
 }
 
 /// Serves a public event's `dataschema`.

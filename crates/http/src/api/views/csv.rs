@@ -20,7 +20,8 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use phalanx_actors::replay::ports::BoxFuture;
-use phalanx_projection::{Lag, MAX_LIMIT, Pairs, ReportKind, ViewError, listed};
+use phalanx_answers::projections::Lag;
+use phalanx_projection::{MAX_LIMIT, Pairs, ReportKind, ViewError, listed};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

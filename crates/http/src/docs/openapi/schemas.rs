@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use crate::docs::asyncapi;
 use crate::docs::schema::Components;
 use crate::response::code::Code;
-use crate::routes::operation::reference;
+use crate::routes::operation::{any_object, at_least, reference, string};
 
 pub(super) fn add(components: &mut Components) {
     // Without `additionalProperties`, TypeScript generators take an object to be empty.
@@ -36,6 +37,33 @@ pub(super) fn add(components: &mut Components) {
     components.add("SagaOutcome", saga_outcome());
     components.add("CloudEvent", cloud_event());
     components.add("JsonPatch", json_patch());
+    components.add(
+        "PublicEvent",
+        asyncapi::cloud_event(&string(), &any_object()),
+    );
+    components.add(
+        "NullFilter",
+        json!({"type": "string", "enum": ["null", "notnull"]}),
+    );
+    components.add("Group", group());
+}
+
+fn group() -> Value {
+    let numbers = json!({"type": "object", "additionalProperties": {"type": ["number", "null"]}});
+    json!({
+        "type": "object",
+        "description": "One group of rows: its key values, and the results of `group[select]` by column.",
+        "required": ["by"],
+        "properties": {
+            "by": any_object(),
+            "count": at_least(0),
+            "sum": numbers,
+            "min": any_object(),
+            "max": any_object(),
+            "avg": numbers,
+            "distinct": {"type": "object", "additionalProperties": at_least(0)},
+        },
+    })
 }
 
 /// The fields that every problem has.

@@ -225,7 +225,11 @@ fn waiting_messages_that_the_broker_deletes_are_parked() {
     progress.stored.entries.clear();
     assert_eq!(progress.park_deleted(0, &fetched, NOW), Ok(true));
     assert!(progress.advance(0, &fetched).is_empty());
-    let parked: Vec<u64> = progress.stored.parked().map(|it| it.offset).collect();
+    let parked: Vec<u64> = progress
+        .stored
+        .parked()
+        .map(|it| it.details.offset)
+        .collect();
     assert_eq!((parked, progress.stored.offset(0)), (vec![0, 1], 4));
 }
 

@@ -90,7 +90,7 @@ impl Worker {
         let progress = self.progress.lock();
         let found = progress.stored.parked().find(|it| it.id == id);
         found
-            .map(|it| (it.partition, it.offset))
+            .map(|it| (it.details.partition, it.details.offset))
             .ok_or(SourceRefusal::UnknownMessage)
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use phalanx_actors::format::erasure;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{FeedCursor, JournalError};
+use phalanx_answers::projections::StoreRole;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{ERASE_TIMEOUT, SCAN_BYTES, SCAN_TIME};
@@ -17,7 +18,6 @@ use crate::query::views::Shared;
 use crate::state::build::Build;
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
-use crate::state::store_status::StoreRole;
 use crate::store::dead_letters::StoredDeadLetter;
 
 /// The writer stores its progress after this many events without an erasure, which bounds the search of other nodes

@@ -17,6 +17,7 @@ use phalanx_actors::projection::Value;
 use phalanx_actors::replay::ports::{FeedCursor, JournalError};
 use phalanx_actors::request::Failure;
 use phalanx_actors::views::{Preview, ProjectionDefinition, RowDigests};
+use phalanx_answers::projections::StoreRole;
 use phalanx_base::telemetry::without_panic_log;
 use phalanx_base::util::blocking;
 use tokio::time::Instant;
@@ -30,7 +31,6 @@ use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 use crate::state::metrics;
 use crate::state::notes::{Comparison, Note};
-use crate::state::store_status::StoreRole;
 use crate::store::postgres::as_stored;
 use crate::store::sql::TableSql;
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use phalanx_actors::projection::{Key, Projection, Subscriptions, Table};
 use phalanx_actors::views::ProjectionRegistry;
+use phalanx_answers::projections::StoreRole;
 use phalanx_domain::Account;
 
 use crate::pipeline::supervisor::SupervisorMessage;
 use crate::tests::kit::{World, all, until, writes};
 use crate::{
     ChangeNotification, ColumnFilter, NodeOptions, ProjectionOptions, Projections, RowFilter,
-    StoreRole,
 };
 
 const ACCOUNTS: usize = 12;

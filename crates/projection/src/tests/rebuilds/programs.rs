@@ -8,6 +8,7 @@ use phalanx_actors::projection::{
     Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
 };
 use phalanx_actors::{Aggregate, Context};
+use phalanx_answers::projections::Activity;
 use phalanx_domain::{Account, AccountEvent, Order};
 use phalanx_journal::MemoryDisk;
 
@@ -16,7 +17,7 @@ use super::registry;
 use crate::state::notes::{Comparison, RuntimeVersion};
 use crate::state::sample::Sample;
 use crate::tests::kit::{World, all, on_both_stores, rows, until, writes};
-use crate::{Activity, Freshness, NodeOptions, Projections};
+use crate::{Freshness, NodeOptions, Projections};
 
 on_both_stores!(
     each_change_rebuilds_the_view_and_the_same_code_does_not,

@@ -15,6 +15,7 @@ use phalanx_actors::projection::{
 };
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::views::ProjectionRegistry;
+use phalanx_answers::projections::Activity;
 use phalanx_domain::views::Customers;
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{Journal, MemoryDisk};
@@ -24,7 +25,7 @@ use crate::store::sqlite::check::check;
 use crate::tests::kit::{
     Accounts, SHARDS, World, all, at_once, on_both_stores, rows, until, writes,
 };
-use crate::{Activity, Freshness, ProjectionDeps, Projections, ViewError, Views};
+use crate::{Freshness, ProjectionDeps, Projections, ViewError, Views};
 
 on_both_stores!(
     an_erasure_drops_rows_and_letters_and_one_rebuild_removes_the_rest,
@@ -207,7 +208,7 @@ async fn an_erasure_drops_rows_and_letters_and_one_rebuild_removes_the_rest(mut 
     assert_eq!(all(views, "owners", &world).await.len(), 5);
     let letters = views.dead_letters("owners", 0, 9).await.unwrap();
     assert_eq!(letters.len(), 1);
-    assert_eq!(letters[0].aggregate_id, "kept");
+    assert_eq!(letters[0].details.event.aggregate_id, "kept");
     assert!(holds_marker(&world).await);
     let before = builds(views);
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use phalanx_actors::replay::determinism::StateDifferences;
+use phalanx_answers::projections::{Activity, RebuildStatus, StoreRole, UnavailableView};
 use phalanx_auth::{Catalog, policy};
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{AuthSettings, IssuerSettings, Settings};
@@ -14,7 +15,6 @@ use phalanx_cluster::protocol::QueryResponse;
 use phalanx_erasure::LeftoverSearch;
 use phalanx_journal::Journal;
 use phalanx_net::NodeId;
-use phalanx_projection::{Activity, RebuildStatus, StoreRole};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -263,9 +263,7 @@ pub(super) async fn of_backup(app: &App) -> Option<Finding> {
 
 async fn of_views(app: &App) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let listed = listing(app).await;
-    for view in listed["unavailable"].as_array().into_iter().flatten() {
-        let [name, reason] = ["name", "reason"].map(|key| view[key].as_str().unwrap_or_default());
+    for UnavailableView { name, reason, .. } in listing(app).await.unavailable {
         findings.push(unchecked(format!("the view `{name}`"), reason));
     }
     for (name, views) in &app.views.directory().stores {
@@ -281,8 +279,8 @@ async fn of_views(app: &App) -> Vec<Finding> {
         views.look();
         for view in views.statuses() {
             let what = format!("the view `{}`", view.name);
-            let refusal = skip_refusal(app, view.name);
-            findings.extend(parked(view.name, view.dead_letters, refusal.as_deref()));
+            let refusal = skip_refusal(app, &view.name);
+            findings.extend(parked(&view.name, view.dead_letters, refusal.as_deref()));
             findings.extend(view.rebuild.as_ref().and_then(|it| of_rebuild(&what, it)));
             if view.differs && view.rebuild.is_none() {
                 let detail = format!("{what} has other rows than a replay with this binary gives");
@@ -327,14 +325,7 @@ mod tests {
 
     #[test]
     fn a_stopped_rebuild_is_reported_with_its_cause() {
-        let mut rebuild = RebuildStatus {
-            version: 1,
-            percent: 0.0,
-            events_left: 9,
-            events_per_second: 0.0,
-            seconds_left: None,
-            failure: None,
-        };
+        let mut rebuild = RebuildStatus::default();
         assert!(of_rebuild("the view `a`", &rebuild).is_none());
         rebuild.failure = Some("no space".to_owned());
         let found = of_rebuild("the view `a`", &rebuild).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_outbox::{SourceState, SourceStatus};
+use phalanx_answers::sources::{SourceState, SourceStatus};
 use tokio::time::timeout;
 
 use super::finding::{self, Finding, unchecked};

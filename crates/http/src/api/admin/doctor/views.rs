@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_answers::projections::{
+    Activity, ProjectionList, ProjectionStatus, Store, StoreRole, UnavailableView,
+};
 use phalanx_net::NodeId;
-use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::finding::{self, Finding, unchecked};
@@ -14,52 +16,6 @@ use crate::api::app::App;
 /// The internal path that members query. No route serves it to clients.
 pub(super) const MEMBER_PATH: &str = "/members/views";
 const MAX_LAG_S: f64 = 10.0;
-
-#[derive(Deserialize)]
-struct Listing {
-    projections: Vec<View>,
-    stores: Vec<Store>,
-    unavailable: Vec<Unavailable>,
-}
-
-#[derive(Deserialize)]
-struct View {
-    name: String,
-    state: String,
-    whole: bool,
-    lag: Lag,
-    dead_letters: u64,
-    skip_refusal: Option<String>,
-    rebuild: Option<Rebuild>,
-}
-
-#[derive(Deserialize)]
-struct Lag {
-    seconds: f64,
-}
-
-#[derive(Deserialize)]
-struct Rebuild {
-    failure: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Store {
-    name: String,
-    standing: Standing,
-}
-
-#[derive(Deserialize)]
-struct Standing {
-    state: String,
-    reason: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Unavailable {
-    name: String,
-    reason: String,
-}
 
 pub(super) async fn check(app: &App, within: Duration) -> Vec<Finding> {
     let members = super::member_ids(app).into_iter();
@@ -77,17 +33,17 @@ async fn of_member(app: &App, node: NodeId, within: Duration) -> Vec<Finding> {
     found.into_iter().map(|it| it.at(node)).collect()
 }
 
-async fn ask(app: &App, node: NodeId, within: Duration) -> Option<Listing> {
+async fn ask(app: &App, node: NodeId, within: Duration) -> Option<ProjectionList> {
     if node == app.node_id {
-        return serde_json::from_value(projections::listing(app).await).ok();
+        return Some(projections::listing(app).await);
     }
     activity::ask(app, node, MEMBER_PATH, within).await
 }
 
-fn of_listing(listing: &Listing) -> Vec<Finding> {
+fn of_listing(listing: &ProjectionList) -> Vec<Finding> {
     let mut found = Vec::from_iter(listing.projections.iter().flat_map(of_view));
-    for Store { name, standing } in &listing.stores {
-        if standing.state == "away" {
+    for Store { name, standing, .. } in &listing.stores {
+        if standing.state == StoreRole::Away {
             let reason = standing.reason.as_deref().unwrap_or("no connection");
             found.push(unchecked(
                 format!("the views of the store `{name}`"),
@@ -95,21 +51,23 @@ fn of_listing(listing: &Listing) -> Vec<Finding> {
             ));
         }
     }
-    for Unavailable { name, reason } in &listing.unavailable {
+    for UnavailableView { name, reason, .. } in &listing.unavailable {
         found.push(unchecked(format!("the view `{name}`"), reason));
     }
     found
 }
 
-fn of_view(view: &View) -> Vec<Finding> {
+fn of_view(view: &ProjectionStatus) -> Vec<Finding> {
     let what = format!("the view `{}`", view.name);
     let is = |kind: finding::Kind, state: &str| Some(kind.found(format!("{what} is {state}")));
-    let state = match view.state.as_str() {
-        state @ ("paused" | "failing") => is(finding::VIEW_STOPPED, state),
-        "running" if !view.whole => is(finding::VIEW_BEHIND, "catching up"),
-        "running" if view.lag.seconds > MAX_LAG_S => is(finding::VIEW_BEHIND, "over 10 s behind"),
-        "running" => None,
-        state => is(finding::VIEW_BEHIND, state),
+    let state = match view.state {
+        Activity::Paused | Activity::Failing => is(finding::VIEW_STOPPED, &view.state.to_string()),
+        Activity::Running if !view.whole => is(finding::VIEW_BEHIND, "catching up"),
+        Activity::Running if view.lag.seconds > MAX_LAG_S => {
+            is(finding::VIEW_BEHIND, "over 10 s behind")
+        }
+        Activity::Running => None,
+        state => is(finding::VIEW_BEHIND, &state.to_string()),
     };
     let rebuild = view.rebuild.as_ref().and_then(|it| match &it.failure {
         Some(cause) => Some(stopped_rebuild(&what, cause)),
@@ -138,25 +96,31 @@ pub(super) fn stopped_rebuild(what: &str, cause: &str) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_answers::projections::RebuildStatus;
     use serde_json::json;
 
     use super::*;
 
     #[test]
     fn each_state_of_a_view_has_its_reason() {
+        let rebuild = |failure: Option<&str>| {
+            json!(RebuildStatus {
+                failure: failure.map(str::to_owned),
+                ..RebuildStatus::default()
+            })
+        };
         for (field, value, expected) in [
-            ("lag", json!({"seconds": 10.0}), ""),
-            ("lag", json!({"seconds": 10.1}), "view-behind"),
+            ("lag", json!({"events": 1, "seconds": 10.0}), ""),
+            ("lag", json!({"events": 1, "seconds": 10.1}), "view-behind"),
             ("whole", json!(false), "view-behind"),
             ("state", json!("repairing"), "view-behind"),
             ("state", json!("paused"), "view-stopped"),
             ("dead_letters", json!(1), "view-dead-letters"),
-            ("rebuild", json!({}), "view-rebuilding"),
-            ("rebuild", json!({"failure": "no space"}), "view-stopped"),
+            ("rebuild", rebuild(None), "view-rebuilding"),
+            ("rebuild", rebuild(Some("no space")), "view-stopped"),
         ] {
-            let mut view = json!({
-                "name": "a", "state": "running", "whole": true, "lag": {"seconds": 0}, "dead_letters": 0,
-            });
+            let mut view = json!(ProjectionStatus::default());
+            view["whole"] = true.into();
             view[field] = value;
             let found = of_view(&serde_json::from_value(view).unwrap());
             assert_eq!(

@@ -7,48 +7,27 @@ use axum::extract::State;
 use futures_util::future::join_all;
 use http::StatusCode;
 use phalanx_actors::views::DEFAULT_STORE;
+use phalanx_answers::projections::{
+    ProjectionList, ProjectionStatus, Store, StoreKind, UnavailableView,
+};
 use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use phalanx_projection::{ViewLocation, Views};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{OfNode, Status};
+use super::completed;
 use crate::api::app::App;
 use crate::api::extract::{AppState, NoQuery};
 use crate::api::query_proxy;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{array, integer, object, reference, string};
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-
-pub(super) fn schema() -> Value {
-    let standing = json!({
-        "state": {"type": "string", "enum": ["starting", "writing", "following", "away"]},
-        "writer": string(),
-        "reason": string(),
-    });
-    let store = json!({
-        "name": string(),
-        "kind": {"type": "string", "enum": ["sqlite", "postgres"]},
-        "standing": object(&["state"], standing),
-    });
-    let unavailable = json!({"name": string(), "store": string(), "reason": string()});
-    let fields = json!({
-        "node": integer(),
-        "store": {"type": ["object", "null"], "required": ["kind", "standing"], "properties": store},
-        "stores": array(object(&["name", "kind", "standing"], store.clone())),
-        "projections": array(reference("Projection")),
-        "unavailable": array(object(&["name", "store", "reason"], unavailable)),
-    });
-    object(&["node", "store", "projections"], fields)
-}
 
 pub(super) async fn all(State(app): AppState, _: NoQuery) -> Answered {
     rendered(&listing(&app).await)
 }
 
-pub(crate) async fn listing(app: &App) -> Value {
+pub(crate) async fn listing(app: &App) -> ProjectionList {
     let directory = app.views.directory();
     let (mut projections, mut unavailable, mut asked) = (Vec::new(), Vec::new(), Vec::new());
     for (store, views) in &directory.stores {
@@ -57,16 +36,19 @@ pub(crate) async fn listing(app: &App) -> Value {
             // A view that is being moved from one store to another exists in both. List it only once.
             if directory
                 .routes
-                .get(status.name)
+                .get(&*status.name)
                 .is_none_or(|it| it.store == *store)
             {
-                projections.push(json!(OfNode::new(app, Status::new(app, views, status))));
+                projections.push(completed(app, status));
             }
         }
     }
     let mut lacks = |name: &str, reason: &str| {
-        unavailable
-            .push(json!({"name": name, "store": app.views.store_of(name), "reason": reason}));
+        unavailable.push(UnavailableView {
+            name: name.to_owned(),
+            store: app.views.store_of(name),
+            reason: reason.to_owned(),
+        });
     };
     for (&name, route) in &directory.routes {
         match &route.location {
@@ -83,27 +65,27 @@ pub(crate) async fn listing(app: &App) -> Value {
             Err(problem) => lacks(name, problem.detail()),
         }
     }
-    projections.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-    let describe = |(name, views): (&String, &Views)| {
-        let kind = if views.is_shared() {
-            "postgres"
-        } else {
-            "sqlite"
-        };
-        json!({"name": name, "kind": kind, "standing": views.standing()})
+    projections.sort_by(|a, b| a.name.cmp(&b.name));
+    let describe = |(name, views): (&String, &Views)| Store {
+        name: name.clone(),
+        kind: match views.is_shared() {
+            true => StoreKind::Postgres,
+            false => StoreKind::Sqlite,
+        },
+        standing: views.standing(),
     };
-    json!({
-        "node": app.node_id,
-        "store": directory.stores.get_key_value(DEFAULT_STORE).map(describe),
-        "stores": Vec::from_iter(directory.stores.iter().map(describe)),
-        "projections": projections,
-        "unavailable": unavailable,
-    })
+    ProjectionList {
+        node: app.node_id,
+        store: directory.stores.get_key_value(DEFAULT_STORE).map(describe),
+        stores: directory.stores.iter().map(describe).collect(),
+        projections,
+        unavailable,
+    }
 }
 
 /// Asks another member for the status of the projection `name`. Returns `None` for a view without a
 /// projection, such as one that is computed on demand.
-async fn ask_member(app: &App, name: &str) -> Result<Option<Value>, Box<Problem>> {
+async fn ask_member(app: &App, name: &str) -> Result<Option<ProjectionStatus>, Box<Problem>> {
     let since = Instant::now();
     let query = Query {
         posts: false,

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_answers::projections::Lag;
 use phalanx_auth::Caller;
-use phalanx_projection::{Health, Lag, LiveCursor, Offsets, ViewError};
+use phalanx_projection::{Health, LiveCursor, Offsets, ViewError};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -146,7 +147,7 @@ impl Subscriber {
         match snapshot.answer.as_ref().map(Answer::held) {
             Some(Some(held)) => {
                 let (events, seconds) = (health.lag_events, health.lag_seconds);
-                let lag = Lag { events, seconds }.with(held);
+                let lag = Lag { events, seconds } + held;
                 (health.lag_events, health.lag_seconds) = (lag.events, lag.seconds);
                 health.dead_letters = held.aggregates;
                 if self.max_lag.is_none() {
