@@ -69,7 +69,7 @@ docs: ## Render the manual as a site with search, in target/manual, and check it
 	scripts/docs $(TARGET)
 
 .PHONY: reference
-reference: $(if $(BINARY),,build) ## Write docs/reference from the code, with the node of make build or BINARY=FILE
+reference: $(if $(BINARY),,build) ## Write docs/reference and config/node.toml from the code, with the node of make build or BINARY=FILE
 	python3 docs/site/reference.py $(or $(BINARY),$(PHALANX))
 
 .PHONY: run

@@ -1,4 +1,4 @@
-"""Writes the pages of docs/reference from config/node.toml, the metrics' declarations and a built node."""
+"""Writes config/node.toml and the pages of docs/reference from the metrics' declarations and a built node."""
 
 import argparse
 import difflib
@@ -15,7 +15,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 120
 METRIC = re.compile(r'((?:^ +///.*\n)+) +(?:pub\S* )?fn \w+\((.*)\) -> (\w+) =\s+"(phalanx_\w+)";', re.MULTILINE)
-KEY_LINE = re.compile(r"(?m)^#?(\w+ = .*)")
 # An argument or option in a command's help, with the lines that continue it in the long form.
 HELP_ENTRY = re.compile(r"^ {2,6}(?:-\w, )?[-<[].*\n(?:\n? {10}.*\n)*", re.MULTILINE)
 HELP_LABEL = re.compile(r"^(?:Arguments|Options|Connecting to a node):\n|^Commands:\n(?: .*\n)*", re.MULTILINE)
@@ -52,36 +51,39 @@ def markdown(text: str) -> str:
 
 
 def comment(lines: list[str]) -> Iterator[str]:
-    """The paragraphs of a comment in the settings file. An example is indented, or has no space after its `#`."""
-    text = "".join(f"{line[1:]}\n" for line in lines if line.startswith("#") and line != "#")
-    for prose, example in re.findall(r"((?:^ \S.*\n)+)|((?:^(?! \S).*\n)+)", text, re.MULTILINE):
+    """The paragraphs of a comment in the settings file: prose and indented examples, and then any list of keys."""
+    text, *keys = re.split(r"(?m)^ - ", "".join(f"{line[1:]}\n" for line in lines if line.startswith("# ")))
+    for prose, example in re.findall(r"((?:^ \S.*\n)+)|((?:^  .*\n)+)", text, re.MULTILINE):
         if prose:
             yield markdown(" ".join(prose.split()))
         else:
             code = re.sub(r"(?m)^ +", "", example)
             yield f"```{'toml' if code.startswith('[') else 'sh'}\n{code}```"
+    if keys:
+        yield "\n".join(f"- {markdown(' '.join(key.split()))}" for key in keys)
 
 
-def settings() -> Iterator[str]:
+def settings(sample: str) -> Iterator[str]:
     yield "# Settings"
-    head, *blocks = (ROOT / "config/node.toml").read_text("utf-8").strip().split("\n\n")
-    yield from comment(head.splitlines())
+    head, _notice, *blocks = (block.splitlines() for block in sample.split("\n\n"))
+    yield from comment(head)
     yield "[`config/node.toml`](../../config/node.toml) has the same text as a file to start from."
     section = ""
-    for block in blocks:
-        lines = [] if "\n#[[" in block else KEY_LINE.findall(block)
-        if found := re.search(r"(?m)^\[(.+)\]$", block):
-            section = found[1]
-            yield f"## `[{section}]`"
-        elif lines:
-            yield "### " + ", ".join(f"`{section}.{line.partition(' ')[0]}`" for line in lines)
-        elif found := re.search(r"(?m)^#\[\[(.+)\]\]$", block) or re.search(r"(?m)^# {2,}\[(cluster\.\w+)\]$", block):
-            yield f"### `{found[1]}`"
-        elif found := re.search(r"(?m)^# {2,}\[(\w+)(\.)?", block):
-            yield f"## `[{found[1]}{'.NAME' if found[2] else ''}]`"
-        yield from comment([line for line in block.splitlines() if line[1:] not in lines])
-        # With this line, the site's search also finds a key without its section.
-        yield from (f"`{line}`" for line in lines)
+    for lines in blocks:
+        first, last = lines[0].removeprefix("# "), lines[-1].removeprefix("#")
+        if re.fullmatch(r"\[\S+\]", first):
+            is_nested = "." in first.removesuffix(".NAME]")
+            yield f"{'###' if is_nested else '##'} `{first}`"
+            yield from comment(lines[1:])
+        elif last.startswith("["):
+            section = last.strip("[]")
+            yield f"## `{last}`"
+            yield from comment(lines)
+        else:
+            yield f"### `{section}.{last.partition(' ')[0]}`"
+            yield from comment(lines)
+            # With this line, the site's search also finds a key without its section.
+            yield f"`{last}`"
 
 
 def help_of(binary: Path, words: list[str]) -> tuple[str, str]:
@@ -219,25 +221,28 @@ def main() -> None:
     binary = arguments.binary.resolve()
     if not binary.is_file():
         parser.error(f"{binary} is not a file")
+    sample = subprocess.check_output([binary, "check-config", "--sample"], env={}, encoding="utf-8")
     with running_node(binary) as address:
         pages = [
-            ("settings", "config/node.toml", settings()),
+            ("settings", "the declarations in crates/base/src/settings", settings(sample)),
             ("commands", "the help texts in src/cli", commands(binary)),
             ("metrics", "the metrics' declarations", metrics(get(address, "/metrics"))),
             ("problems", "crates/http/src/response/code.rs", problems(get(address, "/problems"))),
         ]
-    differences: list[str] = []
+    files = {"config/node.toml": sample}
     for name, source, (title, *paragraphs) in pages:
-        path = ROOT / f"docs/reference/{name}.md"
         notice = f"<!-- Generated: edit {source}, and run `make reference`. -->"
-        text = "\n\n".join([title, notice, *paragraphs]) + "\n"
+        files[f"docs/reference/{name}.md"] = "\n\n".join([title, notice, *paragraphs]) + "\n"
+    differences: list[str] = []
+    for name, text in files.items():
+        path = ROOT / name
         if arguments.check:
             committed = path.read_text("utf-8").splitlines(keepends=True)
-            differences += difflib.unified_diff(committed, text.splitlines(keepends=True), str(path), source)
+            differences += difflib.unified_diff(committed, text.splitlines(keepends=True), name, "generated")
         else:
             path.write_text(text, "utf-8")
     if differences:
-        sys.exit("".join(differences) + "\ndocs/reference is out of date: run `make reference`")
+        sys.exit("".join(differences) + "\nThese files are out of date: run `make reference`")
 
 
 if __name__ == "__main__":

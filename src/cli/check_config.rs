@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use phalanx_auth::Authenticator;
-use phalanx_base::settings::{LoadedSettings, LoopbackMember, Origin};
+use phalanx_base::settings::{LoadedSettings, LoopbackMember, Origin, sample_file};
 use phalanx_base::telemetry::variables::OtelVariables;
 use phalanx_inbox::Inboxes;
 use phalanx_net::tls::{Tls, TlsFiles};
@@ -42,10 +42,16 @@ pub(crate) struct Arguments {
     /// Print only warnings and errors
     #[arg(long, short, conflicts_with = "json")]
     quiet: bool,
+    /// Print the text of config/node.toml, for `make reference`
+    #[arg(long, hide = true)]
+    sample: bool,
 }
 
 impl Arguments {
     pub(super) fn run(self, node: NodeBuilder) -> ExitCode {
+        if self.sample {
+            return output::result(sample_file().as_bytes());
+        }
         let file = self.file.as_deref().or(self.config.as_deref());
         match load(file, node) {
             Ok(_) if self.quiet => ExitCode::SUCCESS,

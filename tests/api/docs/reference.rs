@@ -1,4 +1,4 @@
-//! The generated pages in `docs/reference` are up to date.
+//! `config/node.toml` and the generated pages in `docs/reference` are up to date.
 
 use std::process::Command;
 

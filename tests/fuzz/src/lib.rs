@@ -81,6 +81,7 @@ mod util {
 #[path = "../../../crates/base/src/settings"]
 mod settings {
     pub(crate) use self::sections::http::HttpSettings;
+    pub(crate) mod declaration;
     mod sections {
         pub(crate) mod http;
     }

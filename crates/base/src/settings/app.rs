@@ -11,10 +11,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::check::Layer;
+use super::declaration::{Setting, Type, join};
 use super::environment::unquoted;
 use super::error::ProblemKind;
 use super::origin::Origin;
-use super::schema::{HIDDEN, join, variable_of};
+use super::schema::{HIDDEN, variable_of};
 use super::tree::{Node, Tree};
 
 #[cfg(test)]
@@ -61,6 +62,10 @@ impl AppSettings {
     pub fn set(&mut self, key: &str, value: impl Into<Value>) {
         insert(&mut self.0, key, value.into());
     }
+}
+
+impl Setting for AppSettings {
+    const TYPE: Type = Type::App;
 }
 
 impl fmt::Debug for AppSettings {

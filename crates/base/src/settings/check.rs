@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use figment::error::Kind;
 use figment::value::{Dict, Value};
 
+use super::Settings;
+use super::declaration::{Key, Section, Setting as _, Type, join};
 use super::error::{Problem, ProblemKind};
 use super::origin::Origin;
-use super::rules;
-use super::schema::{ANY_NAME, HIDDEN, Schema, Shape, from_dict, is_secret, join};
-use super::sections::auth::IssuerSettings;
+use super::schema::{self, HIDDEN, Shape, from_dict};
 use super::tree::{Node, Tree, to_toml};
 
 /// The values and problems found in one source of settings: the file or the environment.
@@ -35,9 +35,9 @@ type Wrap<'a> = &'a dyn Fn(Dict) -> Dict;
 
 impl Layer {
     /// Checks the top-level entries of a settings tree, and merges the valid values into this layer.
-    pub(super) fn add(&mut self, entries: Vec<(String, Tree)>, schema: &Schema) {
+    pub(super) fn add(&mut self, entries: Vec<(String, Tree)>) {
         let mut values = std::mem::take(&mut self.values);
-        let found = self.section("", entries, &schema.example, schema, &|root| root);
+        let found = self.section("", entries, Settings::TYPE, &|root| root);
         merge(&mut values, found);
         self.values = values;
     }
@@ -46,14 +46,13 @@ impl Layer {
         &mut self,
         path: &str,
         entries: Vec<(String, Tree)>,
-        known: &Dict,
-        schema: &Schema,
+        section: Type,
         wrap: Wrap<'_>,
     ) -> Dict {
         let mut accepted = Dict::new();
         for (name, tree) in entries {
             let key = join(path, &name);
-            let Some(known) = known.get(&name).or_else(|| known.get(ANY_NAME)) else {
+            let Some((holds, declared)) = section.child(&name) else {
                 let node = match &tree.node {
                     Node::List(trees) => trees.first().map(|first| &first.node),
                     node => Some(node),
@@ -63,12 +62,12 @@ impl Layer {
                 } else {
                     Shape::Section
                 };
-                let nearest = schema.nearest(&key, shape);
+                let nearest = schema::nearest(&key, &|_, known| known == shape);
                 self.refuse(&key, tree.origin, ProblemKind::UnknownKey { nearest });
                 continue;
             };
             let wrap_value = |value: Value| wrap(Dict::from([(name.clone(), value)]));
-            if let Some(value) = self.value(key, tree, known, schema, &wrap_value) {
+            if let Some(value) = self.value(key, tree, holds, declared, &wrap_value) {
                 accepted.insert(name, value);
             }
         }
@@ -80,35 +79,34 @@ impl Layer {
         &mut self,
         key: String,
         Tree { origin, node }: Tree,
-        known: &Value,
-        schema: &Schema,
+        holds: Type,
+        declared: Option<&Key>,
         wrap: &dyn Fn(Value) -> Dict,
     ) -> Option<Value> {
-        let expected = match (known, node) {
-            (Value::Dict(_, known), Node::Section(entries)) => {
+        let expected = match (holds, node) {
+            (Type::Section(_) | Type::Named(_), Node::Section(entries)) => {
                 let wrap_section = |inner: Dict| wrap(inner.into());
-                let inner = self.section(&key, entries, known, schema, &wrap_section);
+                let inner = self.section(&key, entries, holds, &wrap_section);
                 return Some(inner.into());
             }
-            (Value::Array(_, known), Node::List(trees)) if !is_block_list(known) => {
-                let list = self.plain_list(&key, &origin, trees, schema, wrap)?;
-                return Some(self.accept(key, origin, list));
-            }
-            (Value::Array(_, known), Node::List(trees)) => {
-                let wrap_list = |list: Vec<Value>| wrap(list.into());
-                let list = self.list(&key, trees, known.first(), schema, &wrap_list)?;
+            (Type::List(Type::Section(block)), Node::List(trees)) => {
+                let wrap_block = |inner: Dict| wrap(vec![Value::from(inner)].into());
+                let list = self.blocks(&key, trees, *block, &wrap_block)?;
                 return Some(self.accept(key, origin, list.into()));
             }
-            (Value::Array(_, known), Node::Leaf(_) | Node::Section(_)) if !is_block_list(known) => {
-                "a list of values in brackets, separated by commas"
+            (Type::List(item), Node::List(trees)) => {
+                let list = self.plain_list(&key, &origin, trees, *item, wrap)?;
+                return Some(self.accept(key, origin, list));
             }
-            (Value::Array(..), Node::Leaf(_) | Node::Section(_)) => {
+            (Type::List(Type::Section(_)), _) => {
                 "a list of blocks, each headed by its name in double brackets"
             }
-            (Value::Dict(..), Node::Leaf(_) | Node::List(_)) => "a section",
+            (Type::List(_), _) => "a list of values in brackets, separated by commas",
+            (Type::Section(_) | Type::Named(_), _) => "a section",
             (_, Node::Leaf(value)) => {
                 if let Err(error) = from_dict(wrap(value.clone())) {
-                    self.refuse(&key, origin, bad_value(&key, &value, &error, schema));
+                    let kind = bad_value(&key, holds, declared, &value, &error);
+                    self.refuse(&key, origin, kind);
                     return None;
                 }
                 return Some(self.accept(key, origin, value));
@@ -125,7 +123,7 @@ impl Layer {
         key: &str,
         origin: &Origin,
         trees: Vec<Tree>,
-        schema: &Schema,
+        item: Type,
         wrap: &dyn Fn(Value) -> Dict,
     ) -> Option<Value> {
         let mut list = Vec::new();
@@ -137,7 +135,7 @@ impl Layer {
             };
             let alone = wrap(vec![value.clone()].into());
             if let Err(error) = from_dict(alone) {
-                let kind = bad_value(key, &value, &error, schema);
+                let kind = bad_value(key, item, None, &value, &error);
                 self.refuse(key, origin.clone(), kind);
                 return None;
             }
@@ -147,15 +145,13 @@ impl Layer {
     }
 
     /// Checks a list of `[[...]]` blocks (a TOML array of tables). A problem in any block refuses the whole list.
-    fn list(
+    fn blocks(
         &mut self,
         path: &str,
         trees: Vec<Tree>,
-        known: Option<&Value>,
-        schema: &Schema,
-        wrap: &dyn Fn(Vec<Value>) -> Dict,
+        block: Section,
+        wrap: Wrap<'_>,
     ) -> Option<Vec<Value>> {
-        let known = known.and_then(Value::as_dict)?;
         let problems_before = self.problems.len();
         let mut list = Vec::new();
         for (index, Tree { origin, node }) in trees.into_iter().enumerate() {
@@ -170,20 +166,13 @@ impl Layer {
                 );
                 continue;
             };
-            for name in known
-                .keys()
-                .filter(|name| !entries.iter().any(|(given, _)| given == *name))
-                .filter(|name| !is_optional(path, name))
-            {
-                self.refuse(&join(&key, name), origin.clone(), ProblemKind::MissingKey);
+            let is_given = |name: &str| entries.iter().any(|(given, _)| given == name);
+            for missing in (block.keys.iter()).filter(|it| it.is_required && !is_given(it.name)) {
+                let key = join(&key, missing.name);
+                self.refuse(&key, origin.clone(), ProblemKind::MissingKey);
             }
-            let wrap_block = |inner: Dict| {
-                let mut block = known.clone();
-                block.extend(inner);
-                wrap(vec![block.into()])
-            };
             list.push(
-                self.section(&key, entries, known, schema, &wrap_block)
+                self.section(&key, entries, Type::Section(block), wrap)
                     .into(),
             );
         }
@@ -210,32 +199,31 @@ impl Layer {
     }
 }
 
-/// Whether the key `name` is optional in the blocks of `list`.
-fn is_optional(list: &str, name: &str) -> bool {
-    list == "auth.issuers" && !IssuerSettings::REQUIRED_KEYS.contains(&name)
-}
-
-/// Whether a list consists of blocks of keys, and not of single values.
-pub(crate) fn is_block_list(known: &[Value]) -> bool {
-    known.first().is_none_or(|first| first.as_dict().is_some())
-}
-
-fn bad_value(key: &str, value: &Value, error: &figment::Error, schema: &Schema) -> ProblemKind {
-    let reason = match rules::range_of(key) {
-        Some((least, most)) => format!("expected a whole number from {least} to {most}"),
+fn bad_value(
+    key: &str,
+    holds: Type,
+    declared: Option<&Key>,
+    value: &Value,
+    error: &figment::Error,
+) -> ProblemKind {
+    let reason = match declared.and_then(|key| key.range.as_ref()) {
+        Some(range) => format!(
+            "expected a whole number from {} to {}",
+            range.start(),
+            range.end()
+        ),
         None => match &error.kind {
             Kind::UnknownVariant(_, variants) => format!("expected {}", variants.join(" or ")),
             kind => kind.to_string(),
         },
     };
     ProblemKind::BadValue {
-        found: if is_secret(key) {
-            HIDDEN.to_owned()
-        } else {
-            to_toml(value).to_string()
+        found: match holds {
+            Type::Secret => HIDDEN.to_owned(),
+            _ => to_toml(value).to_string(),
         },
         reason,
-        default: schema.default_text(key),
+        default: schema::default_text(key),
     }
 }
 

@@ -8,31 +8,27 @@
 
 use std::ffi::OsString;
 
-use figment::value::Value;
-
-use super::check::{Layer, is_block_list};
+use super::StoreSettings;
+use super::check::Layer;
+use super::declaration::{Key, Setting as _, Type};
 use super::error::ProblemKind;
 use super::origin::Origin;
-use super::paths;
-use super::schema::{HIDDEN, Schema, VARIABLE_PREFIX, is_secret, value_at, variable_of};
+use super::schema::{self, HIDDEN, VARIABLE_PREFIX, type_of, variable_of};
 use super::tree::{self, Node, Tree};
 
 /// The overrides among the given variables.
-pub(crate) fn read(
-    variables: impl Iterator<Item = (OsString, OsString)>,
-    schema: &Schema,
-) -> Layer {
+pub(crate) fn read(variables: impl Iterator<Item = (OsString, OsString)>) -> Layer {
     let (mut overrides, others): (Vec<(String, OsString)>, Vec<_>) = variables
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value))
         .partition(|(name, _)| name.starts_with(VARIABLE_PREFIX));
     overrides.sort();
-    let mut keys = schema.keys();
+    let mut keys = schema::keys();
     let names = overrides.iter().chain(&others);
     keys.extend(names.filter_map(|(name, _)| store_keys(name)).flatten());
     keys.extend(overrides.iter().filter_map(|(name, _)| boundary_key(name)));
     let mut layer = Layer::default();
     for (name, _) in &others {
-        let meant = key_meant_by(name, schema, &keys).map(|key| variable_of(&key));
+        let meant = key_meant_by(name, &keys).map(|key| variable_of(&key));
         // Do not warn if the correctly spelled variable is set too. A script may use the other name on purpose, to
         // pass the value along.
         if let Some(meant) = meant.filter(|meant| overrides.iter().all(|(set, _)| set != meant)) {
@@ -48,9 +44,9 @@ pub(crate) fn read(
             variable: variable.clone(),
         };
         match keys.iter().find(|key| variable_of(key) == variable) {
-            Some(key) => take(key, value, origin, schema, &mut layer),
+            Some(key) => take(key, value, origin, &mut layer),
             None => {
-                let key = nearest_key(&variable, schema, &keys);
+                let key = nearest_key(&variable, &keys);
                 let nearest = variable_of(&key);
                 layer.refuse(&key, origin, ProblemKind::UnknownVariable { nearest });
             }
@@ -60,10 +56,14 @@ pub(crate) fn read(
 }
 
 /// The setting keys of `[stores.NAME]`, given a `PHALANX__STORES__NAME__*` variable.
-fn store_keys(variable: &str) -> Option<[String; 2]> {
+fn store_keys(variable: &str) -> Option<Vec<String>> {
     let rest = variable.strip_prefix("PHALANX")?.trim_start_matches('_');
     let (name, _) = rest.strip_prefix("STORES__")?.rsplit_once("__")?;
-    Some(["url", "nodes"].map(|key| format!("stores.{}.{key}", name.to_lowercase())))
+    let Type::Section(store) = StoreSettings::TYPE else {
+        return None;
+    };
+    let key = |key: &Key| format!("stores.{}.{}", name.to_lowercase(), key.name);
+    Some(store.keys.iter().map(key).collect())
 }
 
 /// The setting key for a `PHALANX__CLUSTER__BOUNDARIES__NAME` variable.
@@ -72,23 +72,23 @@ fn boundary_key(variable: &str) -> Option<String> {
     Some(format!("cluster.boundaries.{}", name.to_lowercase()))
 }
 
-fn take(key: &str, value: OsString, origin: Origin, schema: &Schema, layer: &mut Layer) {
+fn take(key: &str, value: OsString, origin: Origin, layer: &mut Layer) {
     let text = match value.into_string() {
         Ok(text) => text,
         Err(value) => {
             let kind = ProblemKind::BadValue {
-                found: if is_secret(key) {
+                found: if matches!(type_of(key), Some(Type::Secret) | None) {
                     HIDDEN.to_owned()
                 } else {
                     format!("{value:?}")
                 },
                 reason: "it is not valid UTF-8".to_owned(),
-                default: schema.default_text(key),
+                default: schema::default_text(key),
             };
             return layer.refuse(key, origin, kind);
         }
     };
-    let value = toml_edit::Item::Value(parse(key, &text, schema));
+    let value = toml_edit::Item::Value(parse(key, &text));
     let mut tree = tree::from_item(&value, origin.clone(), &|_| origin.clone());
     let mut parts: Vec<&str> = key.split('.').collect();
     let root = parts.remove(0);
@@ -99,25 +99,23 @@ fn take(key: &str, value: OsString, origin: Origin, schema: &Schema, layer: &mut
             node,
         };
     }
-    layer.add(vec![(root.to_owned(), tree)], schema);
+    layer.add(vec![(root.to_owned(), tree)]);
 }
 
 /// Parses a variable's text as the key's value.
-fn parse(key: &str, text: &str, schema: &Schema) -> toml_edit::Value {
-    // `paths::resolve` unquotes paths later.
-    if paths::KEYS.contains(&key) {
-        return text.into();
-    }
+fn parse(key: &str, text: &str) -> toml_edit::Value {
     let bare = unquoted(text);
-    match (value_at(&schema.example, key), bare.parse()) {
-        (Some(Value::String(..)), _) => bare.into(),
+    match (type_of(key), bare.parse()) {
+        // `paths::resolve` unquotes paths later.
+        (Some(Type::Path), _) => text.into(),
+        (Some(Type::Text | Type::Secret), _) => bare.into(),
         (_, Ok(list @ toml_edit::Value::Array(_))) => list,
-        (Some(Value::Array(_, example)), _) if !is_block_list(example) => {
+        (Some(Type::List(holds)), _) if holds.is_value() => {
             // Parse a comma-separated list. Allow brackets, because a shell turns `["a", "b"]` into `[a, b]`.
             let inner = bare.strip_prefix('[').and_then(|s| s.strip_suffix(']'));
             let items = inner.unwrap_or(bare).split(',').map(unquoted);
-            let value = |item: &str| match (example.first(), item.parse::<i64>()) {
-                (Some(Value::Num(..)), Ok(number)) => toml_edit::Value::from(number),
+            let value = |item: &str| match (holds, item.parse::<i64>()) {
+                (Type::Number, Ok(number)) => toml_edit::Value::from(number),
                 _ => item.into(),
             };
             items.filter(|item| !item.is_empty()).map(value).collect()
@@ -142,7 +140,7 @@ pub(crate) fn unquoted(text: &str) -> &str {
 /// Guesses which key a variable was meant to set, if its name has wrong separators or case, or omits the section.
 /// Returns `None` for the variables that Kubernetes injects for a service named `phalanx`, such as `PHALANX_PORT` and
 /// `PHALANX_NODE_1_SERVICE_HOST`.
-fn key_meant_by(variable: &str, schema: &Schema, keys: &[String]) -> Option<String> {
+fn key_meant_by(variable: &str, keys: &[String]) -> Option<String> {
     let letters = |text: &str| text.to_lowercase().replace(['_', '.', '-'], "");
     let written = letters(variable);
     let written = written.strip_prefix("phalanx")?;
@@ -156,19 +154,19 @@ fn key_meant_by(variable: &str, schema: &Schema, keys: &[String]) -> Option<Stri
     let spelt: Vec<String> = keys.iter().filter(spells).cloned().collect();
     let rest = variable.get("phalanx".len()..)?.trim_start_matches('_');
     if !spelt.is_empty() {
-        Some(nearest_key(rest, schema, &spelt))
+        Some(nearest_key(rest, &spelt))
     } else if rest.contains("__") {
-        Some(nearest_key(rest, schema, keys))
+        Some(nearest_key(rest, keys))
     } else {
         None
     }
 }
 
 /// The member of `keys` that a misspelt variable probably means.
-fn nearest_key(variable: &str, schema: &Schema, keys: &[String]) -> String {
+fn nearest_key(variable: &str, keys: &[String]) -> String {
     let written = variable
         .trim_start_matches(VARIABLE_PREFIX)
         .to_lowercase()
         .replace("__", ".");
-    schema.nearest_of(&written, |known, _| keys.iter().any(|key| key == known))
+    schema::nearest(&written, &|known, _| keys.iter().any(|key| key == known))
 }

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use toml_edit::Document;
 
+use super::declaration::join;
 use super::error::SettingsError;
 use super::origin::Origin;
-use super::schema;
 use super::tree::{self, Node, Tree};
 
 /// Parses a file into its top-level entries.
@@ -96,5 +96,5 @@ fn key_in(text: &str, line: usize) -> Option<String> {
         .filter_map(|header| header.trim_start_matches('[').split(']').next())
         .map(str::trim)
         .find(|section| is_key(section));
-    Some(schema::join(section.unwrap_or_default(), name))
+    Some(join(section.unwrap_or_default(), name))
 }

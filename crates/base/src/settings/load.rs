@@ -5,18 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use figment::value::{Dict, Value};
 
 use super::app::AppLayer;
 use super::check::{self, Layer};
+use super::declaration::Setting as _;
 use super::error::{Problem, ProblemKind, SettingsError};
 use super::origin::Origin;
 use super::rules::{self, Violation};
-use super::schema::{self, Schema};
 use super::values::store_address::StoreAddress;
-use super::{Settings, environment, file, memory, paths, protections, tree};
+use super::{Settings, environment, file, memory, paths, protections, schema, tree};
 use crate::util::cgroup;
 
 /// Validated settings, with the origin of each value.
@@ -73,17 +73,16 @@ impl Settings {
         path: Option<&Path>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<LoadedSettings, SettingsError> {
-        let schema = Schema::new()?;
         let mut from_file = Layer::default();
         let mut app = AppLayer::default();
         if let Some(path) = path {
             let mut entries = file::read(path)?;
             app.take_section(&mut entries, &mut from_file);
-            from_file.add(entries, &schema);
+            from_file.add(entries);
         }
         let mut variables: Vec<(OsString, OsString)> = variables.into_iter().collect();
         app.take_variables(&mut variables, &mut from_file);
-        let mut from_environment = environment::read(variables.iter().cloned(), &schema);
+        let mut from_environment = environment::read(variables.iter().cloned());
         protections::check(&variables, &mut from_file, &mut from_environment);
         let home = variables.iter().find(|(name, _)| name == "HOME");
         let home = home.map(|(_, home)| Path::new(home));
@@ -220,7 +219,7 @@ fn merge(
     let origin_of = |key: &str| origins.get(key).cloned().unwrap_or(Origin::Default);
     let mut warnings = environment.warnings;
     let mut violations = Vec::new();
-    let mut resolve = |key: &str, path: &mut PathBuf| {
+    settings.visit_paths("", &mut |key, path| {
         let setting = format!("`{key}` = {path:?}");
         let directory = file_directory.filter(|_| match origin_of(key) {
             Origin::File { .. } => true,
@@ -238,40 +237,7 @@ fn merge(
                 Err(error) => violations.push(Violation::new(&[key], format!("{setting} {error}"))),
             }
         }
-    };
-    for (key, path) in paths::KEYS.into_iter().zip(paths::values(&mut settings)) {
-        resolve(key, path);
-    }
-    for (index, issuer) in settings.auth.issuers.iter_mut().enumerate() {
-        for (key, path) in issuer.paths() {
-            resolve(&format!("auth.issuers[{index}].{key}"), path);
-        }
-    }
-    for (name, sink) in &mut settings.sinks {
-        for (key, path) in sink.paths() {
-            resolve(&format!("sinks.{name}.{key}"), path);
-        }
-    }
-    for (name, source) in &mut settings.sources {
-        for (key, path) in source.paths() {
-            resolve(&format!("sources.{name}.{key}"), path);
-        }
-    }
-    for (name, it) in &mut settings.endpoints {
-        for (key, path) in [
-            ("headers_file", &mut it.headers_file),
-            ("ca_file", &mut it.ca_file),
-        ] {
-            if let Some(path) = path {
-                resolve(&format!("endpoints.{name}.{key}"), path);
-            }
-        }
-    }
-    for (name, inbox) in &mut settings.inboxes {
-        for path in &mut inbox.secret_files {
-            resolve(&format!("inboxes.{name}.secret_files"), path);
-        }
-    }
+    });
     violations.extend(rules::violations(&settings));
     problems.extend(
         violations

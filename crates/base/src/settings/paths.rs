@@ -9,53 +9,11 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use super::Settings;
 use super::environment::unquoted;
 
 pub(super) const DATA_DIR: &str = "node.data_dir";
 /// The file that every data directory has.
 const DATA_DIR_MARKER: &str = "format";
-
-/// The keys whose values are paths, in the order of [`values`].
-pub(crate) const KEYS: [&str; 15] = [
-    DATA_DIR,
-    "backup.credentials_file",
-    "backup.ca_file",
-    "backup.web_identity_token_file",
-    "transport.tls.certificate_file",
-    "transport.tls.private_key_file",
-    "transport.tls.ca_file",
-    "http.tls.certificate_file",
-    "http.tls.private_key_file",
-    "auth.policy_file",
-    "tracing.headers_file",
-    "tracing.ca_file",
-    "standby.credentials_file",
-    "standby.ca_file",
-    "standby.web_identity_token_file",
-];
-
-/// The values of [`KEYS`].
-pub(crate) fn values(settings: &mut Settings) -> [&mut PathBuf; KEYS.len()] {
-    let tls = &mut settings.transport.tls;
-    [
-        &mut settings.node.data_dir,
-        &mut settings.backup.credentials_file,
-        &mut settings.backup.ca_file,
-        &mut settings.backup.web_identity_token_file,
-        &mut tls.certificate_file,
-        &mut tls.private_key_file,
-        &mut tls.ca_file,
-        &mut settings.http.tls.certificate_file,
-        &mut settings.http.tls.private_key_file,
-        &mut settings.auth.policy_file,
-        &mut settings.tracing.headers_file,
-        &mut settings.tracing.ca_file,
-        &mut settings.standby.credentials_file,
-        &mut settings.standby.ca_file,
-        &mut settings.standby.web_identity_token_file,
-    ]
-}
 
 /// Why a path is ambiguous.
 #[derive(Debug, Error)]

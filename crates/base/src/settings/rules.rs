@@ -1,7 +1,4 @@
 //! Validation rules: value ranges, and constraints across keys.
-//!
-//! Invariant: every integer setting has a row in [`RANGES`]; a test compares the rows with the
-//! keys.
 
 mod auth;
 mod backup;
@@ -18,10 +15,11 @@ pub use self::cluster::{LoopbackMember, is_host_port};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use figment::value::{Num, Value};
+use figment::value::Value;
 
 use super::Settings;
-use super::schema::{collect_values, to_dict};
+use super::declaration::{Setting as _, Type, join};
+use super::tree::to_toml;
 use super::values::principal_header::principal_header;
 use super::values::public_url::PublicUrl;
 use super::values::roles::Role;
@@ -50,104 +48,13 @@ impl Violation {
     }
 }
 
-/// The allowed range of each integer setting, as (key, minimum, maximum). [`open_files`] further restricts
-/// `journal.max_open_files`.
-pub(crate) const RANGES: &[(&str, i128, i128)] = &[
-    ("node.id", 1, i64::MAX as i128),
-    ("node.shutdown_grace_ms", 0, 600_000),
-    ("http.max_connections", 1, 1_000_000),
-    ("http.header_timeout_ms", 10, 600_000),
-    ("http.body_timeout_ms", 10, 600_000),
-    ("http.idle_timeout_ms", 10, 3_600_000),
-    ("http.request_timeout_ms", 10, 600_000),
-    ("http.route_timeout_ms", 10, 3_600_000),
-    ("http.shutdown_linger_ms", 0, 60_000),
-    ("http.max_body_bytes", 1024, 67_108_864),
-    ("http.max_history_bytes", 1024, 67_108_864),
-    ("http.max_buffered_bytes", 1_048_576, 1_099_511_627_776),
-    ("http.max_header_bytes", 8192, 1_048_576),
-    ("http.max_event_streams", 0, 1_000_000),
-    ("http.after_write_window_s", 0, 86_400),
-    ("backup.interval_s", 1, 86_400),
-    ("cluster.shards", 0, 4096),
-    ("cluster.replication_factor", 1, 9),
-    ("cluster.leader_wait_ms", 0, 600_000),
-    ("cluster.balance_interval_ms", 0, 3_600_000),
-    ("cluster.isolated_wait_ms", 0, 600_000),
-    ("transport.connect_timeout_ms", 20, 60_000),
-    ("transport.reconnect_max_ms", 5, 60_000),
-    ("transport.keepalive_interval_ms", 50, 60_000),
-    ("transport.keepalive_timeout_ms", 50, 60_000),
-    ("transport.max_calls_in_flight", 16, 1_000_000),
-    ("transport.max_message_bytes", 4_194_304, 1_073_741_824),
-    ("raft.heartbeat_interval_ms", 5, 10_000),
-    ("raft.election_timeout_min_ms", 20, 60_000),
-    ("raft.election_timeout_max_ms", 20, 120_000),
-    ("raft.max_batch_commands", 1, 65_536),
-    ("raft.max_batch_bytes", 4096, 67_108_864),
-    ("raft.proposals_in_flight", 1, 64),
-    ("raft.follower_rest_ms", 0, 25),
-    ("journal.reserve_free_bytes", 0, 1_099_511_627_776),
-    ("journal.write_buffer_bytes", 1_048_576, 4_294_967_296),
-    ("journal.index_write_buffer_bytes", 1_048_576, 4_294_967_296),
-    ("journal.block_cache_bytes", 1_048_576, 1_099_511_627_776),
-    ("journal.log_cache_bytes_per_shard", 65_536, 1_073_741_824),
-    ("journal.idempotency_retention_s", 0, 2_592_000),
-    ("journal.max_open_files", -1, 1_000_000),
-    ("journal.scrub_bytes_per_second", 0, 10_737_418_240),
-    ("journal.scrub_interval_s", 1, 31_536_000),
-    ("journal.keep_moved_replicas_s", 0, 31_536_000),
-    ("actors.max_resident", 1, 100_000_000),
-    ("actors.max_resident_bytes", 4096, 1_099_511_627_776),
-    ("actors.state_cache_bytes", 0, 1_099_511_627_776),
-    ("actors.fold_cache_bytes", 0, 1_099_511_627_776),
-    ("actors.idle_timeout_s", 1, 86_400),
-    ("actors.snapshot_every_events", 1, 1_000_000),
-    ("actors.snapshot_on_passivation_events", 1, 1_000_000),
-    ("actors.max_concurrent_activations", 1, 65_536),
-    ("actors.max_in_flight", 1, 10_000_000),
-    ("actors.max_in_flight_bytes", 1024, 1_099_511_627_776),
-    ("actors.max_in_flight_per_shard", 1, 10_000_000),
-    ("actors.max_in_flight_per_aggregate", 1, 10_000_000),
-    ("effects.max_in_flight", 1, 65_536),
-    ("effects.max_per_command", 1, 100_000),
-    ("effects.max_depth", 1, 1_000_000),
-    ("effects.max_loop_width", 1, 40_000),
-    ("erasure.purge_interval_s", 1, 31_536_000),
-    ("erasure.bytes_per_second", 65_536, 10_737_418_240),
-    ("modules.engines", 0, 128),
-    ("modules.cpu_limit_ms", 10, 60_000),
-    ("modules.heap_bytes", 8_388_608, 2_147_483_648),
-    ("modules.max_state_bytes", 0, 268_435_456),
-    ("modules.max_source_bytes", 1024, 67_108_864),
-    ("modules.verify_sample", 0, 1_000_000),
-    ("projections.batch_bytes", 4096, 16_777_216),
-    ("projections.commit_interval_ms", 0, 10_000),
-    ("projections.unread_interval_ms", 0, 60_000),
-    ("projections.cache_rows", 1, 100_000_000),
-    ("projections.rebuild_buffer_bytes", 0, 68_719_476_736),
-    ("projections.workers", 0, 1024),
-    ("projections.max_group_rows", 1, 1_000_000_000),
-    ("projections.read_connections", 1, 1024),
-    ("projections.follow_interval_ms", 1, 10_000),
-    ("projections.check_wait_ms", 0, 86_400_000),
-    ("projections.check_interval_s", 0, 31_536_000),
-    ("projections.max_wait_ms", 0, 600_000),
-    ("standby.timeline", -1, i64::MAX as i128),
-    ("standby.poll_interval_ms", 10, 60_000),
-    ("tracing.sample_one_in", 0, 1_000_000),
-];
-
-/// An integer key's minimum and maximum.
-pub(crate) fn range_of(key: &str) -> Option<(i128, i128)> {
-    let (_, least, most) = RANGES.iter().find(|(known, _, _)| *known == key)?;
-    Some((*least, *most))
-}
-
 /// Every rule that the settings break; empty when they may be used.
 pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     let mut found = Vec::new();
-    ranges(settings, &mut found);
+    // Only a non-UTF-8 path fails to serialize, and `texts` refuses that.
+    if let Ok(values) = Value::serialize(settings) {
+        ranges("", Settings::TYPE, &values, &mut found);
+    }
     texts(settings, &mut found);
     roles(settings, &mut found);
     principal(settings, &mut found);
@@ -169,29 +76,12 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     cluster::check_boundaries(&settings.cluster.boundaries, &mut found);
     sinks::check_sources(settings, &mut found);
     sinks::check_endpoints(settings, &mut found);
-    calls(settings, &mut found);
     for zone in &settings.cluster.leader_zones {
         zone_name("cluster.leader_zones", zone, &mut found);
     }
     inboxes(settings, &mut found);
     stores::check_conflicts(settings, &mut found);
     found
-}
-
-fn calls(settings: &Settings, found: &mut Vec<Violation>) {
-    for (name, call) in &settings.calls {
-        for (key, value, least, most) in [
-            ("timeout_ms", call.timeout_ms, 10, 3_600_000),
-            ("max_in_flight", call.max_in_flight as u64, 1, 65_536),
-            ("give_up_after_s", call.give_up_after_s, 1, 31_536_000),
-        ] {
-            if !(least..=most).contains(&value) {
-                let key = format!("calls.{name}.{key}");
-                let rule = format!("`{key}` = {value} must be from {least} to {most}");
-                found.push(Violation::new(&[&key], rule));
-            }
-        }
-    }
 }
 
 fn inboxes(settings: &Settings, found: &mut Vec<Violation>) {
@@ -211,31 +101,29 @@ fn inboxes(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-fn ranges(settings: &Settings, found: &mut Vec<Violation>) {
-    let Ok(values) = to_dict(settings) else {
-        // Only a non-UTF-8 path fails to serialize, and `texts` refuses that.
-        return;
-    };
-    collect_values(&values, "", &mut |key, value| {
-        let (Value::Num(_, number), Some((least, most))) = (value, range_of(&key)) else {
-            return;
-        };
-        if !to_integer(*number).is_some_and(|number| (least..=most).contains(&number)) {
-            let value = super::tree::to_toml(value);
-            found.push(Violation::new(
-                &[&key],
-                format!("`{key}` = {value} must be from {least} to {most}"),
-            ));
+/// Checks the numbers in `value`, which is that of the key `path`, against their declared ranges.
+fn ranges(path: &str, holds: Type, value: &Value, found: &mut Vec<Violation>) {
+    if let (Type::List(item), Some(items)) = (holds, value.as_array()) {
+        for (index, value) in items.iter().enumerate() {
+            ranges(&format!("{path}[{index}]"), *item, value, found);
         }
-    });
-}
-
-fn to_integer(number: Num) -> Option<i128> {
-    number.to_i128().or_else(|| {
-        number
-            .to_u128()
-            .and_then(|number| i128::try_from(number).ok())
-    })
+    }
+    for (name, value) in value.as_dict().into_iter().flatten() {
+        let Some((holds, declared)) = holds.child(name) else {
+            continue;
+        };
+        let key = join(path, name);
+        ranges(&key, holds, value, found);
+        let Some(range) = declared.and_then(|key| key.range.as_ref()) else {
+            continue;
+        };
+        let value = to_toml(value);
+        if !value.as_integer().is_some_and(|it| range.contains(&it)) {
+            let (least, most) = (range.start(), range.end());
+            let rule = format!("`{key}` = {value} must be from {least} to {most}");
+            found.push(Violation::new(&[&key], rule));
+        }
+    }
 }
 
 fn texts(settings: &Settings, found: &mut Vec<Violation>) {

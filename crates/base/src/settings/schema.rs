@@ -1,17 +1,10 @@
-//! Derives the known keys from the settings types, and finds the nearest match for an unknown key.
-//!
-//! There is no hand-written list: the keys are those of the serialized defaults, plus one example
-//! for each list that is empty by default.
+//! Looks up the declared keys, and finds the nearest match for an unknown key.
 
 use figment::value::{Dict, Value};
 
+use super::declaration::{Key, Section, Setting as _, Type, join};
 use super::error::SettingsError;
-use super::sections::auth::IssuerSettings;
-use super::sections::cluster::Peer;
-use super::{
-    CallSettings, EndpointSettings, InboxSettings, Settings, SinkSettings, SourceSettings,
-    StoreSettings, tree,
-};
+use super::{Settings, tree};
 
 /// The prefix of environment variables that override keys.
 pub const VARIABLE_PREFIX: &str = "PHALANX__";
@@ -22,16 +15,6 @@ pub(crate) const ANY_NAME: &str = "NAME";
 /// The placeholder for a hidden value.
 pub(crate) const HIDDEN: &str = "(not shown)";
 
-/// The known keys and their defaults.
-#[derive(Debug)]
-pub(crate) struct Schema {
-    /// The default of every key.
-    pub(super) defaults: Dict,
-    /// The defaults, plus one example item in each list or named section that is empty by default. The examples show
-    /// which keys and types are allowed there.
-    pub(super) example: Dict,
-}
-
 /// Whether a name stands for a section (or a list of blocks) or for a single value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
@@ -39,114 +22,109 @@ pub(crate) enum Shape {
     Value,
 }
 
-impl Schema {
-    pub(super) fn new() -> Result<Self, SettingsError> {
-        let defaults = Settings::default();
-        let mut example = defaults.clone();
-        example.cluster.peers.push(Peer {
-            id: 2,
-            address: "127.0.0.1:7081".to_owned(),
-        });
-        example.http.allowed_origins.push(String::new());
-        example.http.allowed_hosts.push(String::new());
-        example.auth.issuers.push(IssuerSettings::example());
-        example
-            .sinks
-            .insert(ANY_NAME.to_owned(), SinkSettings::example());
-        example.cluster.leader_zones.push(String::new());
-        example
-            .cluster
-            .boundaries
-            .insert(ANY_NAME.to_owned(), [String::new()].into());
-        let secret_files = vec!["x".into()];
-        let inbox = InboxSettings {
-            signature: Some(super::SignatureScheme::Standard),
-            secret_files,
-            retryable: vec![String::new()],
-            modules: vec![String::new()],
-        };
-        example.inboxes.insert(ANY_NAME.to_owned(), inbox);
-        let source = SourceSettings::example();
-        example.sources.insert(ANY_NAME.to_owned(), source);
-        let store = StoreSettings {
-            nodes: vec![1],
-            ..StoreSettings::default()
-        };
-        example.stores.insert(ANY_NAME.to_owned(), store);
-        let endpoint = EndpointSettings {
-            url: "x".into(),
-            headers_file: Some("x".into()),
-            proxy: "x".into(),
-            ca_file: Some("x".into()),
-            modules: vec![String::new()],
-        };
-        example.endpoints.insert(ANY_NAME.to_owned(), endpoint);
-        let call = CallSettings::default();
-        example.calls.insert(ANY_NAME.to_owned(), call);
-        Ok(Self {
-            defaults: to_dict(&defaults)?,
-            example: to_dict(&example)?,
-        })
+impl Type {
+    /// Whether this is written after `=`, and not under a header of its own.
+    pub(super) fn is_value(self) -> bool {
+        match self {
+            Self::List(item) => item.is_value(),
+            Self::Named(_) | Self::Section(_) | Self::App => false,
+            Self::Flag | Self::Number | Self::Text | Self::Secret | Self::Path => true,
+        }
     }
 
-    /// Every key that has a default, sorted; a list counts as one key.
-    pub(super) fn keys(&self) -> Vec<String> {
-        let mut keys = Vec::new();
-        collect_values(&self.defaults, "", &mut |key, _| keys.push(key));
-        keys
-    }
-
-    /// A key's default in TOML syntax; `None` for keys inside `[[blocks]]`.
-    pub(super) fn default_text(&self, key: &str) -> Option<String> {
-        value_at(&self.defaults, key).map(|value| tree::to_toml(value).to_string())
-    }
-
-    /// The known key or section name that has the given `shape` and is most similar to `key`.
-    pub(super) fn nearest(&self, key: &str, shape: Shape) -> String {
-        self.nearest_of(key, |_, known| known == shape)
-    }
-
-    /// Returns the known name most similar to `key`, among those that `admits` accepts. The last component
-    /// has the most weight, so that a key in the wrong section is still matched. The section breaks ties.
-    pub(super) fn nearest_of(&self, key: &str, admits: impl Fn(&str, Shape) -> bool) -> String {
-        let key = without_indexes(key);
-        let (section, name) = split(&key);
-        let named = section.split_once('.');
-        let named = named.filter(|(kind, _)| {
-            [
-                "sinks",
-                "sources",
-                "calls",
-                "endpoints",
-                "inboxes",
-                "stores",
-            ]
-            .contains(kind)
-        });
-        let mut names = Vec::new();
-        collect_names(&self.example, "", &mut names);
-        names
-            .into_iter()
-            .filter_map(|(known, shape)| match named {
-                Some((kind, name)) => (known.starts_with(kind) && known.contains(ANY_NAME))
-                    .then(|| (known.replace(ANY_NAME, name), shape)),
-                None => (!known.contains(ANY_NAME)).then_some((known, shape)),
-            })
-            .filter(|(known, shape)| admits(known, *shape))
-            .map(|(known, _)| known)
-            .min_by_key(|known| {
-                let (known_section, known_name) = split(known);
-                let section_distance = strsim::osa_distance(section, known_section);
-                let distance = 2 * strsim::osa_distance(name, known_name) + section_distance.min(4);
-                (distance, section_distance)
-            })
-            .unwrap_or_default()
+    /// What `name` holds in this section, and its declaration unless the user chooses the name.
+    pub(super) fn child(self, name: &str) -> Option<(Self, Option<&'static Key>)> {
+        match self {
+            Self::Section(section) => {
+                let key = section.keys.iter().find(|key| key.name == name)?;
+                Some((key.holds, Some(key)))
+            }
+            Self::Named(item) => Some((*item, None)),
+            _ => None,
+        }
     }
 }
 
-/// Whether a key's value may hold a password, and must be masked.
-pub(crate) fn is_secret(key: &str) -> bool {
-    key == "projections.store" || (key.starts_with("stores.") && split(key).1 == "url")
+impl Section {
+    pub(super) fn default_of(self, name: &str) -> Option<Value> {
+        (self.defaults)()?.into_dict()?.remove(name)
+    }
+}
+
+/// What a dotted key outside `[[blocks]]` holds.
+pub(super) fn type_of(key: &str) -> Option<Type> {
+    key.split('.')
+        .try_fold(Settings::TYPE, |parent, name| Some(parent.child(name)?.0))
+}
+
+/// Every key that has a default, sorted; a list counts as one key.
+pub(super) fn keys() -> Vec<String> {
+    let mut keys = Vec::new();
+    let defaults = to_dict(&Settings::default()).unwrap_or_default();
+    collect_values(&defaults, "", &mut |key, _| keys.push(key));
+    keys
+}
+
+/// A key's default in TOML syntax; `None` for keys inside `[[blocks]]` and named sections.
+pub(super) fn default_text(key: &str) -> Option<String> {
+    let defaults = to_dict(&Settings::default()).ok()?;
+    value_at(&defaults, key).map(|value| tree::to_toml(value).to_string())
+}
+
+/// Every section and key with what it holds, sorted, as in `http`, `sinks.NAME.url` and `cluster.peers[].id`.
+fn names() -> Vec<(String, Type)> {
+    let mut names = Vec::new();
+    let mut parents = vec![(String::new(), Settings::TYPE)];
+    while let Some((path, parent)) = parents.pop() {
+        let children = match parent {
+            Type::Section(section) => {
+                let child = |key: &Key| (join(&path, key.name), key.holds);
+                section.keys.iter().map(child).collect()
+            }
+            Type::Named(item) => vec![(join(&path, ANY_NAME), *item)],
+            Type::List(item) => {
+                parents.push((format!("{path}[]"), *item));
+                continue;
+            }
+            _ => continue,
+        };
+        parents.extend_from_slice(&children);
+        names.extend(children);
+    }
+    names.sort_by(|one, other| one.0.cmp(&other.0));
+    names
+}
+
+/// Returns the known name most similar to `key`, among those that `admits` accepts. The last component
+/// has the most weight, so that a key in the wrong section is still matched. The section breaks ties.
+pub(super) fn nearest(key: &str, admits: &dyn Fn(&str, Shape) -> bool) -> String {
+    let key = without_indexes(key);
+    let (section, name) = split(&key);
+    let named = section.split_once('.');
+    let named = named.filter(|(kind, _)| matches!(type_of(kind), Some(Type::Named(_))));
+    let candidate = |(known, holds): (String, Type)| {
+        let known = match named {
+            Some((kind, name)) => (known.starts_with(kind) && known.contains(ANY_NAME))
+                .then(|| known.replace(ANY_NAME, name))?,
+            None => (!known.contains(ANY_NAME)).then_some(known)?,
+        };
+        let shape = match holds {
+            Type::App => return None,
+            _ if holds.is_value() => Shape::Value,
+            _ => Shape::Section,
+        };
+        admits(&known, shape).then_some(known)
+    };
+    names()
+        .into_iter()
+        .filter_map(candidate)
+        .min_by_key(|known| {
+            let (known_section, known_name) = split(known);
+            let section_distance = strsim::osa_distance(section, known_section);
+            let distance = 2 * strsim::osa_distance(name, known_name) + section_distance.min(4);
+            (distance, section_distance)
+        })
+        .unwrap_or_default()
 }
 
 /// The variable that overrides a key: `http.listen` becomes `PHALANX__HTTP__LISTEN`.
@@ -154,14 +132,11 @@ pub(crate) fn variable_of(key: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", key.to_uppercase().replace('.', "__"))
 }
 
-/// The value of a dotted key; [`ANY_NAME`] stands for any name.
+/// The value of a dotted key.
 pub(crate) fn value_at<'a>(dict: &'a Dict, key: &str) -> Option<&'a Value> {
     match key.split_once('.') {
-        None => dict.get(key).or_else(|| dict.get(ANY_NAME)),
-        Some((section, rest)) => {
-            let section = dict.get(section).or_else(|| dict.get(ANY_NAME))?;
-            value_at(section.as_dict()?, rest)
-        }
+        None => dict.get(key),
+        Some((section, rest)) => value_at(dict.get(section)?.as_dict()?, rest),
     }
 }
 
@@ -180,15 +155,6 @@ pub(crate) fn collect_values<'a>(
     }
 }
 
-/// Joins a section's path and a name into a dotted key. `section` is empty for the top level.
-pub(crate) fn join(section: &str, name: &str) -> String {
-    if section.is_empty() {
-        name.to_owned()
-    } else {
-        format!("{section}.{name}")
-    }
-}
-
 /// The settings as a dictionary, nested as in the file.
 pub(crate) fn to_dict(settings: &Settings) -> Result<Dict, SettingsError> {
     let value =
@@ -199,36 +165,6 @@ pub(crate) fn to_dict(settings: &Settings) -> Result<Dict, SettingsError> {
 /// The reverse of [`to_dict`]; a key that is left out has its default.
 pub(crate) fn from_dict(values: Dict) -> Result<Settings, Box<figment::Error>> {
     Ok(Value::from(values).deserialize()?)
-}
-
-fn collect_names(dict: &Dict, path: &str, names: &mut Vec<(String, Shape)>) {
-    for (name, value) in dict {
-        let key = join(path, name);
-        match value {
-            Value::Dict(_, section) => {
-                collect_names(section, &key, names);
-                names.push((key, Shape::Section));
-            }
-            Value::Array(_, blocks) => {
-                let shape = match blocks.first() {
-                    Some(Value::Dict(_, block)) => {
-                        collect_names(block, &format!("{key}[]"), names);
-                        Shape::Section
-                    }
-                    Some(_) => Shape::Value,
-                    None => Shape::Section,
-                };
-                names.push((key, shape));
-            }
-            Value::String(..)
-            | Value::Char(..)
-            | Value::Bool(..)
-            | Value::Num(..)
-            | Value::Empty(..) => {
-                names.push((key, Shape::Value));
-            }
-        }
-    }
 }
 
 fn split(key: &str) -> (&str, &str) {

@@ -1,12 +1,10 @@
-//! Checks that the shipped file, embedded defaults, ranges and types agree.
+//! Checks the declarations, and the settings files of the repository.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use figment::value::Value;
-
-use super::rules::RANGES;
-use super::schema::{Schema, collect_values, variable_of};
+use super::declaration::{Key, Setting as _, Type, join};
+use super::schema::{self, variable_of};
 use super::*;
 
 fn shipped() -> PathBuf {
@@ -16,20 +14,29 @@ fn shipped() -> PathBuf {
 /// The keys that the shipped file sets, for a node in the checkout.
 const SET_FOR_THE_CHECKOUT: [&str; 2] = ["modules.samples", "node.data_dir"];
 
-/// The shipped file with its commented keys set, and without its example of peers.
+/// The shipped file with its commented keys set.
 fn with_every_key() -> String {
-    let text = std::fs::read_to_string(shipped()).unwrap();
-    let blocks = text.split("\n\n").filter(|block| !block.contains("\n#[["));
-    uncommented(&blocks.collect::<Vec<_>>().join("\n\n"))
-}
-
-fn uncommented(text: &str) -> String {
-    text.lines()
+    sample_file()
+        .lines()
         .map(|line| match line.strip_prefix('#') {
             Some(code) if !code.is_empty() && !code.starts_with(' ') => format!("{code}\n"),
             _ => format!("{line}\n"),
         })
         .collect()
+}
+
+/// Every key that holds a number, with a name or an index wherever the user chooses one.
+pub(super) fn numbers(path: &str, holds: Type) -> Vec<(String, &'static Key)> {
+    let of_key = |key: &'static Key| match key.holds {
+        Type::Number => vec![(join(path, key.name), key)],
+        holds => numbers(&join(path, key.name), holds),
+    };
+    match holds {
+        Type::Section(section) => section.keys.iter().flat_map(of_key).collect(),
+        Type::Named(item) => numbers(&join(path, "some"), *item),
+        Type::List(item) => numbers(&format!("{path}[0]"), *item),
+        _ => Vec::new(),
+    }
 }
 
 fn load_text(text: &str) -> LoadedSettings {
@@ -39,25 +46,14 @@ fn load_text(text: &str) -> LoadedSettings {
     Settings::load_with(Some(&file), []).unwrap()
 }
 
-/// The comment above each key of the shipped file, joined to one line.
-fn comments() -> Vec<(String, String)> {
-    let text = with_every_key();
-    let mut section = "";
-    let mut comment = String::new();
-    let mut found = Vec::new();
-    for line in text.lines() {
-        if let Some(more) = line.strip_prefix('#') {
-            comment.push_str(more);
-            continue;
-        }
-        if let Some(name) = line.strip_prefix('[') {
-            section = name.trim_end_matches(']');
-        } else if let Some((name, _)) = line.split_once(" = ") {
-            found.push((format!("{section}.{name}"), std::mem::take(&mut comment)));
-        }
-        comment.clear();
-    }
-    found
+#[test]
+fn the_shipped_file_is_up_to_date() {
+    let is_current = std::fs::read_to_string(shipped()).unwrap() == sample_file();
+
+    assert!(
+        is_current,
+        "config/node.toml is out of date: run `make reference`"
+    );
 }
 
 #[test]
@@ -92,67 +88,52 @@ fn the_shipped_file_sets_only_what_the_checkout_needs() {
 }
 
 #[test]
-fn the_shipped_file_explains_every_key_with_its_default_and_its_range() {
-    let schema = Schema::new().unwrap();
-    let comments = comments();
-    let explained: BTreeSet<&str> = comments.iter().map(|(key, _)| key.as_str()).collect();
-    let mut known: BTreeSet<String> = schema.keys().into_iter().collect();
-    assert!(known.remove("cluster.peers"));
-    assert!(known.remove("auth.issuers"));
-    assert_eq!(explained, known.iter().map(String::as_str).collect());
+fn every_example_in_the_shipped_file_works() {
+    let sample = sample_file();
+    let blocks = sample.split("\n\n").filter(|it| it.starts_with("# ["));
+    let examples = blocks
+        .filter(|block| cfg!(feature = "kafka") || !block.contains("kind = \"kafka\""))
+        .flat_map(str::lines)
+        .filter_map(|line| line.strip_prefix("#     "));
+    let mut lines = vec!["[auth]", "policy_file = 'policy.toml'"];
+    lines.extend(examples);
 
-    for (key, comment) in &comments {
-        let default = schema.default_text(key).unwrap();
-        assert!(
-            comment.contains(&format!("Default {default}")),
-            "{key}: {comment}"
-        );
-        if let Some((_, least, most)) = RANGES.iter().find(|(known, _, _)| known == key) {
-            assert!(
-                comment.contains(&format!("range {least} to {most}")),
-                "{key}: {comment}"
-            );
-        }
-    }
-}
-
-#[test]
-fn the_peers_shown_in_the_shipped_file_work_when_uncommented() {
-    let text = std::fs::read_to_string(shipped()).unwrap();
-
-    let settings = load_text(&uncommented(&text)).settings;
+    let settings = load_text(&lines.join("\n")).settings;
 
     let ids: Vec<u64> = settings.cluster.peers.iter().map(|peer| peer.id).collect();
     assert_eq!(ids, [2, 3]);
+    assert_eq!(settings.sinks.len(), 1);
 }
 
 #[test]
-fn every_whole_number_has_a_range_that_holds_its_default() {
-    let schema = Schema::new().unwrap();
-    let mut numbers = Vec::new();
-    collect_values(&schema.defaults, "", &mut |key, value| {
-        if matches!(value, Value::Num(..)) {
-            numbers.push((
-                key,
-                value
-                    .to_i128()
-                    .or(value.to_u128().map(|n| n as i128))
-                    .unwrap(),
-            ));
-        }
-    });
-
-    let keys: BTreeSet<&str> = numbers.iter().map(|(key, _)| key.as_str()).collect();
-    assert_eq!(keys, RANGES.iter().map(|(key, _, _)| *key).collect());
-    for (key, default) in &numbers {
-        let (_, least, most) = RANGES.iter().find(|(known, _, _)| known == key).unwrap();
-        assert!((least..=most).contains(&default), "{key}");
+fn every_number_has_a_range() {
+    for (path, key) in numbers("", Settings::TYPE) {
+        let range = key.range.clone();
+        let range = range.unwrap_or_else(|| panic!("{path} needs #[key(range = ...)]"));
+        assert!(key.fallback.is_none_or(|it| range.contains(&it)), "{path}");
     }
+}
+
+#[test]
+fn a_path_starts_at_the_file_in_every_kind_of_section() {
+    let settings = load_text(
+        "[auth]\npolicy_file = 'a'\n[[auth.issuers]]\nurl = 'i'\naudience = 'p'\njwks_file = 'b'\n\
+         [inboxes.i]\nsecret_files = ['c', 'd']\n[endpoints.e]\nurl = 'http://localhost'\nca_file = 'e'\n",
+    )
+    .settings;
+
+    let directory = settings.node.data_dir.ancestors().nth(2).unwrap();
+    assert!(directory.is_absolute());
+    assert_eq!(settings.auth.policy_file, directory.join("a"));
+    assert_eq!(settings.auth.issuers[0].jwks_file, directory.join("b"));
+    assert_eq!(settings.inboxes["i"].secret_files[1], directory.join("d"));
+    assert_eq!(settings.endpoints["e"].ca_file, Some(directory.join("e")));
+    assert_eq!(settings.backup.ca_file, Path::new(""));
 }
 
 #[test]
 fn every_key_has_its_own_variable() {
-    let keys = Schema::new().unwrap().keys();
+    let keys = schema::keys();
 
     let variables: BTreeSet<String> = keys.iter().map(|key| variable_of(key)).collect();
 

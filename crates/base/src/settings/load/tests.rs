@@ -397,12 +397,15 @@ const SOURCE: &str = "[sources.s]\nkind = 'nats'\nservers = ['localhost:4222']\n
 #[cfg(feature = "nats")]
 #[test]
 fn a_source_is_loaded_with_its_defaults() {
-    let text = format!("{SOURCE}stream = 'S'\nsubjects = ['a.*.c', 'b.>', '>']\ntimeout_ms = 200");
+    let text = format!(
+        "{SOURCE}stream = 'S'\nsubjects = ['a.*.c', 'b.>', '>']\ntimeout_ms = 200\nmodules = ['m']"
+    );
 
     let loaded = load(&text, &[]).unwrap();
 
     let source = &loaded.settings.sources["s"];
     assert_eq!(source.start, crate::settings::SourceStart::Earliest);
+    assert_eq!(source.modules, ["m"]);
     assert_eq!(source.retry_for().as_secs(), 60);
     assert_eq!(source.as_sink().timeout_ms, Some(200));
 }

@@ -106,10 +106,6 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
         }
         let id_key = format!("cluster.peers[{index}].id");
         let address_key = format!("cluster.peers[{index}].address");
-        if peer.id == 0 || i64::try_from(peer.id).is_err() {
-            let rule = format!("`{id_key}` = {} must be from 1 to {}", peer.id, i64::MAX);
-            found.push(Violation::new(&[&id_key], rule));
-        }
         if !is_host_port(&peer.address) {
             let rule = format!(
                 "`{address_key}` = {:?} must be host:port and reachable by other nodes; put IPv6 \

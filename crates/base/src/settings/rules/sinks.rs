@@ -137,12 +137,12 @@ pub(super) fn check_sources(settings: &Settings, found: &mut Vec<Violation>) {
             Some(SourceKind::Kafka) => section.check_keys(
                 SinkKind::Kafka,
                 &["brokers", "topic", "inbox"],
-                &["start", "retry_for_s"],
+                &["modules", "start", "retry_for_s"],
             ),
             Some(SourceKind::Nats) => section.check_keys(
                 SinkKind::Nats,
                 &["servers", "stream", "inbox"],
-                &["start", "retry_for_s", "subjects"],
+                &["modules", "start", "retry_for_s", "subjects"],
             ),
             None => section.report("kind", "must be set: \"kafka\" or \"nats\""),
         }
@@ -158,11 +158,6 @@ pub(super) fn check_sources(settings: &Settings, found: &mut Vec<Violation>) {
                 "subjects",
                 source.subjects.iter().all(|it| is_subject_filter(it)),
                 "must be a list of subjects, in which `*` stands for one word and a final `>` for the rest",
-            ),
-            (
-                "retry_for_s",
-                source.retry_for().as_secs() <= 604_800,
-                "must be from 0 to 604800",
             ),
         ]);
     }
@@ -189,7 +184,7 @@ pub(super) fn check_endpoints(settings: &Settings, found: &mut Vec<Violation>) {
 }
 
 /// A sink's rules, as (key, is satisfied, error message). Unset keys pass.
-fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] {
+fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 12] {
     let in_topic = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     let has_user = !sink.username.is_empty();
     [
@@ -252,16 +247,6 @@ fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] 
             "ca_file",
             sink.uses_tls() || sink.ca_file.is_none(),
             "has no effect with `tls = false`",
-        ),
-        (
-            "timeout_ms",
-            (100..=600_000).contains(&sink.timeout().as_millis()),
-            "must be from 100 to 600000",
-        ),
-        (
-            "max_in_flight",
-            (1..=256).contains(&sink.max_in_flight()),
-            "must be from 1 to 256",
         ),
     ]
 }

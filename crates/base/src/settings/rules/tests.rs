@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::settings::Peer;
+use crate::settings::tests::numbers;
 
 /// Applies `change` to the defaults, and returns each violation's first key.
 fn broken_by(change: impl FnOnce(&mut Settings)) -> Vec<String> {
@@ -22,25 +23,21 @@ fn peer(id: u64, address: &str) -> Peer {
 
 #[test]
 fn each_number_may_be_at_its_edges_and_not_beyond() {
-    let at = |key: &str, number: i128| {
-        let text = format!("{key} = {number}\n");
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("node.toml");
-        std::fs::write(&file, text).unwrap();
-        match Settings::load_with(Some(&file), []) {
-            Ok(_) => true,
-            Err(error) => !error
-                .to_string()
-                .contains(&format!("from {} to ", range_of(key).unwrap().0)),
-        }
-    };
-    for (key, least, most) in RANGES {
-        assert!(at(key, *least), "{key} {least}");
-        assert!(at(key, *most), "{key} {most}");
-        assert!(!at(key, least - 1), "{key} {}", least - 1);
-        if *most < i128::from(i64::MAX) {
-            assert!(!at(key, most + 1), "{key} {}", most + 1);
-        }
+    for (path, key) in numbers("", Settings::TYPE) {
+        let (least, most) = key.range.clone().unwrap().into_inner();
+        let is_in_range = |number: i64| {
+            let text = match path.split_once("[0].") {
+                Some((list, name)) => format!("[[{list}]]\naddress = 'b:1'\n{name} = {number}\n"),
+                None => format!("{path} = {number}\n"),
+            };
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, text).unwrap();
+            let error = Settings::load_with(Some(file.path()), []).err();
+            error.is_none_or(|it| !it.to_string().contains(&format!("from {least} to {most}")))
+        };
+        assert!(is_in_range(least) && is_in_range(most), "{path}");
+        assert!(!is_in_range(least - 1), "{path}");
+        assert!(most == i64::MAX || !is_in_range(most + 1), "{path}");
     }
 }
 

@@ -2,25 +2,31 @@
 
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
+use crate::settings::declaration::section;
 
-/// Authentication and authorisation. Without a policy file, every request is allowed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct AuthSettings {
-    /// The file with the roles and the hashes of API tokens. It is reloaded when it changes.
-    ///
-    /// Default "": no authentication.
-    pub policy_file: PathBuf,
-    /// Whether the node is meant to serve everybody who reaches it, without a token. It has no effect with a policy file.
-    ///
-    /// Default false.
-    pub open: bool,
-    /// The OpenID Connect providers whose JWTs are accepted, as `[[auth.issuers]]` blocks.
-    ///
-    /// Default none.
-    pub issuers: Vec<IssuerSettings>,
+section! {
+    /// Authentication and authorisation. Without a policy file, every request is allowed.
+    #[non_exhaustive]
+    pub struct AuthSettings {
+        /// The file with the roles and the hashes of API tokens, reloaded when it changes. With it, every request but
+        /// the health probes and the console's files needs a bearer token. If empty, there is no authentication.
+        pub policy_file: PathBuf,
+        /// Whether the node is meant to serve everybody who reaches it, without a token. A node without `policy_file`
+        /// needs this to listen beyond loopback, and to serve data that has been under a policy. It has no effect with
+        /// `policy_file`. True lets every client read, write and operate everything, under any host name unless
+        /// `http.allowed_hosts` lists some.
+        pub open: bool,
+        /// One block for each OpenID Connect provider whose JWTs are accepted; an issuer may have a block for each
+        /// audience. `docs/security/jwt.md` has the blocks for common providers. The files are read again when they
+        /// change, and `HTTPS_PROXY` is ignored.
+        /// ```toml
+        /// [[auth.issuers]]
+        /// url = "https://id.example.com"
+        /// audience = "phalanx"
+        /// allowed_roles = ["customer"]
+        /// ```
+        pub issuers: Vec<IssuerSettings>,
+    }
 }
 
 impl AuthSettings {
@@ -31,77 +37,51 @@ impl AuthSettings {
     }
 }
 
-/// One issuer of JWTs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct IssuerSettings {
-    /// The issuer's URL. It is the `iss` claim of the issuer's tokens, and the base URL of its OpenID Connect discovery
-    /// document. Required.
-    pub url: String,
-    /// What the audience claim must be or contain. Required.
-    pub audience: String,
-    /// The claim that names the audience.
-    ///
-    /// Default `aud`.
-    pub audience_claim: String,
-    /// The claim that names the caller.
-    ///
-    /// Default `sub`.
-    pub principal_claim: String,
-    /// Prepended to the value of `principal_claim`, to keep different issuers' subjects apart.
-    ///
-    /// Default `None`: no prefix. Required if there are several issuers.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub principal_prefix: Option<String>,
-    /// The claim that lists the caller's roles; dots select nested objects.
-    ///
-    /// Default `roles`.
-    pub roles_claim: String,
-    /// Whether a string-valued roles claim is split at spaces, like OAuth's `scope`.
-    ///
-    /// Default true.
-    pub split_roles: bool,
-    /// The roles that a token may get through `roles_claim`. An empty list allows none.
-    ///
-    /// Default `None`: every role of the policy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub allowed_roles: Option<Vec<String>>,
-    /// Roles that every token of this issuer has, besides those that it claims.
-    ///
-    /// Default none.
-    pub default_roles: Vec<String>,
-    /// The URL of a JSON Web Key Set to fetch in place of discovery.
-    ///
-    /// Default "": discovery.
-    pub jwks_url: String,
-    /// A JSON Web Key Set to use in place of discovery. It is reloaded when it changes.
-    ///
-    /// Default "": discovery.
-    pub jwks_file: PathBuf,
-    /// The CA of the issuer's HTTPS certificate, in PEM.
-    ///
-    /// Default "": the system's CAs.
-    pub ca_file: PathBuf,
-    /// A file with a bearer token to send when fetching the discovery document and the key set. It is reloaded when it
-    /// changes.
-    ///
-    /// Default "": no token.
-    pub token_file: PathBuf,
-    /// An HTTP proxy for discovery and the key set, as `http://host:port` or `host:port`.
-    ///
-    /// Default "": no proxy.
-    pub proxy: String,
-    /// A file with the proxy's `user:password`. It is reloaded when it changes.
-    ///
-    /// Default "": no login.
-    pub proxy_login_file: PathBuf,
+section! {
+    /// One issuer of JWTs.
+    #[non_exhaustive]
+    pub struct IssuerSettings {
+        /// The `iss` claim. The keys are found by discovery at this URL.
+        #[key(required)]
+        pub url: String,
+        /// What the audience claim must be or contain.
+        #[key(required)]
+        pub audience: String,
+        /// The claim that names the audience.
+        pub audience_claim: String = "aud".to_owned(),
+        /// The claim that names the caller: a text or a whole number, of at most 255 bytes with its prefix. With
+        /// "email", a token whose `email_verified` is false is refused.
+        pub principal_claim: String = "sub".to_owned(),
+        /// Put before that claim, to keep the issuers' subjects apart; required if there are several issuers.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub principal_prefix: Option<String>,
+        /// The claim with the roles: a list, a text, or an object whose keys count if their value is true or a
+        /// non-empty object. Dots select nested objects, as in "realm_access.roles", and may also be part of a key.
+        pub roles_claim: String = "roles".to_owned(),
+        /// Whether a single text holds several roles, with spaces between.
+        pub split_roles: bool = true,
+        /// The only roles that the claim can give; without this key, all, and with an empty list, none. It does not
+        /// limit `default_roles`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub allowed_roles: Option<Vec<String>>,
+        /// Roles of every token of this issuer, besides those that it claims.
+        pub default_roles: Vec<String>,
+        /// A key set to fetch in place of discovery.
+        pub jwks_url: String,
+        /// A key set to read in place of discovery.
+        pub jwks_file: PathBuf,
+        /// The issuer's CA, in PEM, in place of the system's.
+        pub ca_file: PathBuf,
+        /// A bearer token for fetching the discovery document and the keys.
+        pub token_file: PathBuf,
+        /// An HTTP proxy for fetching them, as `http://host:port` or `host:port`.
+        pub proxy: String,
+        /// The proxy's `user:password`.
+        pub proxy_login_file: PathBuf,
+    }
 }
 
 impl IssuerSettings {
-    /// The keys that every `[[auth.issuers]]` block must have.
-    pub(crate) const REQUIRED_KEYS: [&str; 2] = ["url", "audience"];
-
     /// `url` without its trailing slash, which only some providers include.
     #[doc(hidden)]
     pub fn name(&self) -> &str {
@@ -119,48 +99,6 @@ impl IssuerSettings {
             "" => None,
             url if url.contains("://") => Some(url.to_owned()),
             address => Some(format!("http://{address}")),
-        }
-    }
-
-    /// Every setting that is a file path, with its key.
-    pub(crate) fn paths(&mut self) -> [(&'static str, &mut PathBuf); 4] {
-        [
-            ("jwks_file", &mut self.jwks_file),
-            ("ca_file", &mut self.ca_file),
-            ("token_file", &mut self.token_file),
-            ("proxy_login_file", &mut self.proxy_login_file),
-        ]
-    }
-
-    /// An example issuer, from which the valid setting keys are derived. Every list has an element.
-    pub(crate) fn example() -> Self {
-        Self {
-            principal_prefix: Some(String::new()),
-            allowed_roles: Some(vec![String::new()]),
-            default_roles: vec![String::new()],
-            ..Self::default()
-        }
-    }
-}
-
-impl Default for IssuerSettings {
-    fn default() -> Self {
-        Self {
-            url: String::new(),
-            audience: String::new(),
-            audience_claim: "aud".to_owned(),
-            principal_claim: "sub".to_owned(),
-            principal_prefix: None,
-            roles_claim: "roles".to_owned(),
-            split_roles: true,
-            allowed_roles: None,
-            default_roles: Vec::new(),
-            jwks_url: String::new(),
-            jwks_file: PathBuf::new(),
-            ca_file: PathBuf::new(),
-            token_file: PathBuf::new(),
-            proxy: String::new(),
-            proxy_login_file: PathBuf::new(),
         }
     }
 }

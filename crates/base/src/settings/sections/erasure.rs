@@ -1,29 +1,19 @@
 //! Section `[erasure]`: when and how fast the data of erased aggregates is purged.
 
-use serde::{Deserialize, Serialize};
+use crate::settings::declaration::section;
 
-/// The settings of the purge.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct ErasureSettings {
-    /// Longest time for which an erased aggregate waits for a purge, in seconds. A purge covers all
-    /// aggregates that are erased when it starts.
-    ///
-    /// Default 604800 (seven days), range 1 to 31536000.
-    pub purge_interval_s: u64,
-    /// Rate limit for a purge, in bytes per second. It always applies to purging the backup. It applies to purging a
-    /// node's log only while that node is busy.
-    ///
-    /// Default 33554432, range 65536 to 10737418240.
-    pub bytes_per_second: u64,
-}
-
-impl Default for ErasureSettings {
-    fn default() -> Self {
-        Self {
-            purge_interval_s: 604_800,
-            bytes_per_second: 32 << 20,
-        }
+section! {
+    /// The settings of the purge.
+    #[non_exhaustive]
+    pub struct ErasureSettings {
+        /// Longest time for which an erased aggregate waits for a purge, in seconds; use the same on all members. A
+        /// purge covers all aggregates that are erased when it starts, and rebuilds the views of their types. Larger
+        /// purges less often; smaller leaves less time to undo a mistake.
+        #[key(range = 1..=31_536_000)]
+        pub purge_interval_s: u64 = 604_800,
+        /// Rate at which a purge goes through the backup, and through the log of a busy node, in bytes per second.
+        /// Larger ends a purge sooner; smaller leaves more of the disk for commands.
+        #[key(range = 65_536..=10_737_418_240)]
+        pub bytes_per_second: u64 = 32 << 20,
     }
 }

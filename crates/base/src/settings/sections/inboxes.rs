@@ -7,22 +7,25 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// `[inboxes.NAME]`: the settings of one inbox, defined in Rust or in a module.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct InboxSettings {
-    /// The signature scheme. It is required if the inbox is defined in a module and has secrets. An inbox defined in
-    /// Rust defaults to Standard Webhooks.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub signature: Option<SignatureScheme>,
-    /// Files that each hold a secret. A request that is signed with one of them needs no token.
-    pub secret_files: Vec<PathBuf>,
-    /// The codes of rejections that are not final: nothing is stored, and the sender gets 503.
-    pub retryable: Vec<String>,
-    /// The modules that may define the inbox. Without it, a module begins to only by a deployment with `deploy:*`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub modules: Vec<String>,
+use crate::settings::declaration::{Setting, section};
+
+section! {
+    /// `[inboxes.NAME]`: the settings of one inbox, defined in Rust or in a module.
+    #[non_exhaustive]
+    pub struct InboxSettings {
+        /// "standard", "stripe", "github" or "shopify"; see `docs/modules/webhooks.md`. Required if a module defines
+        /// the inbox and it has secrets. For an inbox in Rust, the default is "standard".
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub signature: Option<SignatureScheme>,
+        /// Files that each hold a secret. A request that is signed with one of them needs no token.
+        pub secret_files: Vec<PathBuf>,
+        /// The codes of rejections that are not final: nothing is stored, and the sender gets 503.
+        pub retryable: Vec<String>,
+        /// The modules that may define this inbox. Without this key, a deployment that adds such a module needs
+        /// `deploy:*`. See `docs/modules/contexts.md`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub modules: Vec<String>,
+    }
 }
 
 /// How the sender of a webhook signs it. Each is an HMAC-SHA256.
@@ -40,3 +43,5 @@ pub enum SignatureScheme {
     /// In `X-Shopify-Hmac-Sha256`.
     Shopify,
 }
+
+impl Setting for SignatureScheme {}

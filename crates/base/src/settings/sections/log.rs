@@ -4,28 +4,18 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Log level and format. Logs always go to standard error.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct LogSettings {
-    /// Lowest level that is logged. It can also be set per module, as in `info,phalanx::journal=debug`.
-    ///
-    /// Default `info`. Use `off`, `error`, `warn`, `info`, `debug`, `trace`, or directives in the syntax
-    /// of `tracing`'s `EnvFilter`. A more verbose level costs time and disk.
-    pub level: String,
-    /// Log format: `human`, `json` or `auto`.
-    ///
-    /// Default `auto`, which means `human` on a terminal and `json` otherwise.
-    pub format: LogFormat,
-}
+use crate::settings::declaration::{Setting, section};
 
-impl Default for LogSettings {
-    fn default() -> Self {
-        Self {
-            level: "info".to_owned(),
-            format: LogFormat::Auto,
-        }
+section! {
+    /// Log level and format. Logs always go to standard error.
+    #[non_exhaustive]
+    pub struct LogSettings {
+        /// Lowest level that is logged: "off", "error", "warn", "info", "debug" or "trace", also per module, as in
+        /// "info,phalanx::journal=debug". The syntax is that of `EnvFilter` in the crate `tracing`. A finer level costs
+        /// time and disk.
+        pub level: String = "info".to_owned(),
+        /// Log format: "human", "json", or "auto", which is human on a terminal and JSON otherwise.
+        pub format: LogFormat = LogFormat::Auto,
     }
 }
 
@@ -40,3 +30,5 @@ pub enum LogFormat {
     /// One JSON object per line.
     Json,
 }
+
+impl Setting for LogFormat {}

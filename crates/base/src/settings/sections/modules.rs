@@ -1,54 +1,49 @@
 //! Section `[modules]`: deployments of JavaScript modules, and the engines that run them.
 
 use serde::de::{self, Unexpected, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserializer, Serializer};
 
-/// The settings of modules.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct ModuleSettings {
-    /// Whether this node accepts deployments. `None` (written `"auto"`) accepts them only if authentication is on, or
-    /// the node listens on a loopback address.
-    ///
-    /// Default `"auto"`.
-    #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
-    pub allow_deploy: Option<bool>,
-    /// Whether the node has the sample types. If not, modules may use their names. `None` (written `"auto"`) is true
-    /// in a program that calls `NodeBuilder::samples`. The stock node then does as its cluster did, and a new cluster
-    /// has no samples.
-    ///
-    /// Default `"auto"`.
-    #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
-    pub samples: Option<bool>,
-    /// Number of JavaScript engines that run modules in parallel. 0 means one for each core, and at least 2.
-    ///
-    /// Default 0, range 0 to 128.
-    pub engines: usize,
-    /// CPU time limit of one call into a module, in milliseconds. Loading a module gets ten times as much, and so does
-    /// each replayed event.
-    ///
-    /// Default 250, range 10 to 60000.
-    pub cpu_limit_ms: u64,
-    /// Memory of one module in one engine, in bytes. A replay gets three times as much.
-    ///
-    /// Default 134217728, range 8388608 to 2147483648.
-    pub heap_bytes: usize,
-    /// The size beyond which no command may enlarge the state of a module's aggregate, in bytes of estimated memory. It
-    /// may be at most an eighth of `heap_bytes`, and 0 means that much.
-    ///
-    /// Default 0, range 0 to 268435456.
-    pub max_state_bytes: usize,
-    /// Maximum size of a module's source code, in bytes. The size is also limited to half of
-    /// `transport.max_message_bytes`.
-    ///
-    /// Default 4194304, range 1024 to 67108864.
-    pub max_source_bytes: usize,
-    /// Maximum number of aggregates per type that are replayed to check a new module version before it is activated.
-    /// That check stops after four seconds. The remaining aggregates are checked after the activation.
-    ///
-    /// Default 1000000, range 0 to 1000000.
-    pub verify_sample: usize,
+use crate::settings::declaration::section;
+
+section! {
+    /// The settings of modules. `None` is written "auto".
+    #[non_exhaustive]
+    pub struct ModuleSettings {
+        /// Whether this node accepts deployments: true, false, or "auto", which is true with `[auth]` or on loopback.
+        /// With false, they get 403; modules deployed through other members still run here.
+        #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
+        pub allow_deploy: Option<bool>,
+        /// Whether the node has the sample types, views and publications; if not, modules can take their names, such as
+        /// `account` and `order`. With "auto", the stock node does as its cluster did, and a new cluster has none; a
+        /// program that calls `samples()` has them.
+        #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
+        pub samples: Option<bool>,
+        /// Child processes that run modules. 0 means one for each core, and at least 2. Larger lets more calls run at
+        /// once; smaller saves memory.
+        #[key(range = 0..=128)]
+        pub engines: usize = 0,
+        /// CPU time of one call into a module, in milliseconds. Loading and each replayed event get ten times as much.
+        /// Larger allows heavier rules; smaller frees an engine sooner from an endless loop.
+        #[key(range = 10..=60_000)]
+        pub cpu_limit_ms: u64 = 250,
+        /// Memory of one module in one engine, in bytes. A replay gets three times as much. Larger allows larger
+        /// states; smaller bounds the engines' memory.
+        #[key(range = 8_388_608..=2_147_483_648)]
+        pub heap_bytes: usize = 128 << 20,
+        /// Size beyond which no command may enlarge the state of a module's aggregate, in bytes of estimated memory. It
+        /// may be at most an eighth of `heap_bytes`, and 0 means that much. Larger allows larger states; smaller keeps
+        /// their commands and replays quick.
+        #[key(range = 0..=268_435_456)]
+        pub max_state_bytes: usize = 0,
+        /// Largest source of a module, in bytes. Half of `transport.max_message_bytes` limits it too. Larger allows
+        /// more libraries; smaller keeps the log and loading times small.
+        #[key(range = 1024..=67_108_864)]
+        pub max_source_bytes: usize = 4 << 20,
+        /// Maximum number of aggregates per type that a new module version replays before activation, within four
+        /// seconds. The others are checked afterwards. Larger finds rarer differences; smaller deploys faster.
+        #[key(range = 0..=1_000_000)]
+        pub verify_sample: usize = 1_000_000,
+    }
 }
 
 impl ModuleSettings {
@@ -77,21 +72,6 @@ impl ModuleSettings {
     /// Leaves room for the copies that `evolve` makes, and for the state's JSON in a replay.
     pub(crate) fn largest_state_limit(&self) -> usize {
         self.heap_bytes / 8
-    }
-}
-
-impl Default for ModuleSettings {
-    fn default() -> Self {
-        Self {
-            allow_deploy: None,
-            samples: None,
-            engines: 0,
-            cpu_limit_ms: 250,
-            heap_bytes: 128 << 20,
-            max_state_bytes: 0,
-            max_source_bytes: 4 << 20,
-            verify_sample: 1_000_000,
-        }
     }
 }
 

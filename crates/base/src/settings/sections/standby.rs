@@ -2,45 +2,48 @@
 
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
-
 use super::backup::BackupSettings;
+use crate::settings::declaration::section;
 
-/// Makes empty nodes form a standby cluster. All members need the same values.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct StandbySettings {
-    /// The source cluster's `backup.url`; write access is needed. Empty (the default) disables
-    /// standby mode.
-    pub from: String,
-    /// The name under which the standby registers in the source's backup. Default `standby`.
-    pub name: String,
-    /// The timeline to follow. The default, -1, selects the backup's only timeline.
-    pub timeline: i64,
-    /// Whether to copy a transaction even if its aggregates lie in different shards of the standby, which splits it.
-    /// Default false.
-    pub split_transactions: bool,
-    /// Interval between polls of the store, in milliseconds. Default 1000, range 10 to 60000.
-    pub poll_interval_ms: u64,
-    /// See [`BackupSettings::credentials_file`].
-    pub credentials_file: PathBuf,
-    /// See [`BackupSettings::endpoint`].
-    pub endpoint: String,
-    /// See [`BackupSettings::region`].
-    pub region: String,
-    /// See [`BackupSettings::ca_file`].
-    pub ca_file: PathBuf,
-    /// See [`BackupSettings::web_identity_token_file`].
-    pub web_identity_token_file: PathBuf,
-    /// See [`BackupSettings::role_arn`].
-    pub role_arn: String,
-    /// See [`BackupSettings::sts_endpoint`].
-    pub sts_endpoint: String,
-    /// See [`BackupSettings::azure_tenant_id`].
-    pub azure_tenant_id: String,
-    /// See [`BackupSettings::azure_client_id`].
-    pub azure_client_id: String,
+section! {
+    /// Makes empty nodes form a standby cluster. All members need the same values.
+    #[non_exhaustive]
+    pub struct StandbySettings {
+        /// The source's `backup.url`. The standby also writes there, to register and to take over. If empty, this is no
+        /// standby.
+        pub from: String,
+        /// The standby's name in the source's backup: up to 100 characters of `A-Z a-z 0-9 . _ : -`. Each standby needs
+        /// its own.
+        pub name: String = "standby".to_owned(),
+        /// The timeline to follow, which is needed if the backup has several; -1 means the only one. It is read only
+        /// when the standby is founded.
+        #[key(range = -1..=i64::MAX)]
+        pub timeline: i64 = -1,
+        /// Whether to copy a transaction whose aggregates fall into different shards here. With false, the standby
+        /// fails at such a transaction.
+        pub split_transactions: bool = false,
+        /// Interval between polls of the store, in milliseconds. Larger makes fewer requests; smaller shortens the lag.
+        #[key(range = 10..=60_000)]
+        pub poll_interval_ms: u64 = 1000,
+        /// Like `backup.credentials_file`, for the source's store.
+        pub credentials_file: PathBuf,
+        /// Like `backup.web_identity_token_file`, for the source's store.
+        pub web_identity_token_file: PathBuf,
+        /// Like `backup.role_arn`, for the source's store.
+        pub role_arn: String,
+        /// Like `backup.azure_tenant_id`, for the source's store.
+        pub azure_tenant_id: String,
+        /// Like `backup.azure_client_id`, for the source's store.
+        pub azure_client_id: String,
+        /// Like `backup.sts_endpoint`, for the source's store.
+        pub sts_endpoint: String,
+        /// Like `backup.endpoint`, for the source's store.
+        pub endpoint: String,
+        /// Like `backup.region`, for the source's store.
+        pub region: String = BackupSettings::default().region,
+        /// Like `backup.ca_file`, for the source's store.
+        pub ca_file: PathBuf,
+    }
 }
 
 impl StandbySettings {
@@ -78,28 +81,6 @@ impl StandbySettings {
             azure_tenant_id: self.azure_tenant_id.clone(),
             azure_client_id: self.azure_client_id.clone(),
             ..BackupSettings::default()
-        }
-    }
-}
-
-impl Default for StandbySettings {
-    fn default() -> Self {
-        let store = BackupSettings::default();
-        Self {
-            from: store.url,
-            name: "standby".to_owned(),
-            timeline: -1,
-            split_transactions: false,
-            poll_interval_ms: 1000,
-            credentials_file: store.credentials_file,
-            endpoint: store.endpoint,
-            region: store.region,
-            ca_file: store.ca_file,
-            web_identity_token_file: store.web_identity_token_file,
-            role_arn: store.role_arn,
-            sts_endpoint: store.sts_endpoint,
-            azure_tenant_id: store.azure_tenant_id,
-            azure_client_id: store.azure_client_id,
         }
     }
 }
