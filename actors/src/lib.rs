@@ -72,7 +72,7 @@ pub mod testkit;
 
 use phalanx_core::api;
 #[doc(hidden)]
-pub use phalanx_core::{declare_metrics, format, hidden, replay, views};
+pub use phalanx_core::{declare_metrics, format, hidden, replay, text, views};
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
 pub use crate::api::metadata::Metadata;

@@ -10,12 +10,13 @@ mod send;
 mod tables;
 
 use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use phalanx_actors::names::StreamName;
+use phalanx_base::util::text_file;
 use serde_json::{Value, json};
 
 use super::{EXIT_UNUSABLE, output, refusal};
@@ -256,13 +257,13 @@ impl Events {
     }
 }
 
-fn read(file: &PathBuf) -> std::io::Result<String> {
+fn read(file: &Path) -> std::io::Result<String> {
     if file.as_os_str() == "-" {
-        let mut text = String::new();
-        std::io::stdin().read_to_string(&mut text)?;
-        return Ok(text);
+        let mut bytes = Vec::new();
+        std::io::stdin().read_to_end(&mut bytes)?;
+        return Ok(phalanx_actors::text::decode(&bytes)?);
     }
-    std::fs::read_to_string(file)
+    text_file::read(file)
 }
 
 /// The path of an aggregate, followed by `rest`.

@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
+use phalanx_actors::text::encode_like;
 use phalanx_auth::is_valid_principal;
 use phalanx_auth::policy::{self, Policy, PolicyError};
 use phalanx_base::util::privacy;
@@ -153,7 +154,7 @@ fn append(file: &Path, block: &str) -> Result<(), TokenError> {
     Policy::parse(file, &format!("{text}{addition}"))?;
     let opened = OpenOptions::new().append(true).open(file);
     let written = opened.and_then(|mut opened| {
-        opened.write_all(addition.as_bytes())?;
+        opened.write_all(&encode_like(&std::fs::read(file)?, &addition))?;
         opened.sync_all()
     });
     written.map_err(|source| TokenError::Append {

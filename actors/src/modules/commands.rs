@@ -26,13 +26,14 @@ use crate::api::transaction::members::AnyCommand;
 use crate::api::unique::Values;
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
-use crate::format::variant::{self, Mismatch};
+use crate::format::variant::Mismatch;
 use crate::replay::fold::guarded;
 use crate::replay::ports::BoxFuture;
 use crate::replay::rules::{DynEvent, DynState, RuleError, Rules as _, unbox};
 use crate::runtime::types::decider::{Decider, Decision, Declared, Refused, typed_command};
 use crate::runtime::types::{CommandSchemas, SchemaError, malformed};
 use crate::runtime::unique::Change;
+use crate::text::as_utf8;
 
 /// States of at least this size are cached in the engine.
 pub(super) const LARGE_STATE_BYTES: usize = 1024;
@@ -354,7 +355,7 @@ impl Decider for Scripted {
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
         let value = read_object(body).map_err(malformed)?;
         // Keep the raw JSON: re-serializing may change a float's last digit.
-        let body = serde_json::from_slice(&variant::as_utf8(body));
+        let body = serde_json::from_slice(&as_utf8(body));
         let body =
             body.map_err(|error| Failure::new(FailureKind::MalformedBody, error.to_string()))?;
         Ok(Box::new(Command {

@@ -11,7 +11,7 @@ use super::module::Code;
 use super::request::{Request, read_reply};
 use super::revision::Revisions;
 use crate::api::request::Failure;
-use crate::format::variant;
+use crate::text::as_utf8;
 
 /// The schema of a module's command or transaction, if it may convert values.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl Converter<'_> {
         fields: &[&str],
         revisions: &Revisions,
     ) -> Result<Option<BTreeMap<String, String>>, Failure> {
-        let text = variant::as_utf8(body);
+        let text = as_utf8(body);
         let Ok(body) = serde_json::from_slice(&text) else {
             return Ok(None);
         };

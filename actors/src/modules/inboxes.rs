@@ -17,9 +17,10 @@ use super::request::{Request, ScriptError, Sent};
 use crate::api::inbox::{Attributes, Commands, Headers, Record};
 use crate::api::metadata::MetadataBuf;
 use crate::api::names::StreamName;
-use crate::format::variant::{self, Mismatch, brief};
+use crate::format::variant::{Mismatch, brief};
 use crate::runtime::inboxes::{InboxCommand, InboxDefinition, Mapping, MappingError, RecordId};
 use crate::runtime::types::TypeRegistry;
+use crate::text::as_utf8;
 
 #[derive(Debug)]
 pub(crate) struct InboxCode {
@@ -255,7 +256,7 @@ fn read_attributes(mut values: BTreeMap<String, String>) -> Result<Attributes, M
 }
 
 fn read_json(bytes: &[u8]) -> Result<Box<RawValue>, MappingError> {
-    serde_json::from_slice(&variant::as_utf8(bytes)).map_err(|error| {
+    serde_json::from_slice(&as_utf8(bytes)).map_err(|error| {
         MappingError::Data(Mismatch {
             pointer: String::new(),
             detail: format!("it is not JSON: {error}"),

@@ -25,10 +25,11 @@ use crate::api::names::StreamName;
 use crate::api::request::Failure;
 use crate::api::transaction::members::{self, InvalidTransaction};
 use crate::api::transaction::{MAX_ITEMS, Participants, stream_name};
-use crate::format::variant::{self, Mismatch};
+use crate::format::variant::Mismatch;
 use crate::runtime::types::{
     Decide, ErasedType, Prepared, TransactionDescription, TypeRegistry, malformed,
 };
+use crate::text::as_utf8;
 
 #[derive(Debug)]
 pub(crate) struct TransactionCode {
@@ -141,7 +142,7 @@ impl TransactionCode {
         let value = read_object(body).map_err(malformed)?;
         Ok(Body {
             violation: self.body.check(self.description.name, &value).err(),
-            json: serde_json::from_slice(&variant::as_utf8(body))
+            json: serde_json::from_slice(&as_utf8(body))
                 .map_err(|error| members::malformed("", error.to_string()))?,
             trims,
         })

@@ -6,6 +6,7 @@ use std::{fs, io};
 use crate::api::aggregate::Aggregate;
 use crate::format::catalog::{Rollback, TypeShapes};
 use crate::runtime::shapes::{ShapeError, declare};
+use crate::text::as_utf8;
 
 #[derive(Debug, thiserror::Error)]
 enum Failed {
@@ -42,8 +43,8 @@ pub fn shapes<A: Aggregate>(path: impl AsRef<Path>) {
 }
 
 fn check<A: Aggregate>(path: &Path, may_write: bool) -> Result<(), Failed> {
-    let recorded: TypeShapes = match fs::read_to_string(path) {
-        Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}'))?,
+    let recorded: TypeShapes = match fs::read(path) {
+        Ok(bytes) => serde_json::from_slice(&as_utf8(&bytes))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => TypeShapes::default(),
         Err(error) => return Err(error.into()),
     };

@@ -7,6 +7,7 @@
 use std::fmt;
 
 use phalanx_actors::format::variant;
+use phalanx_actors::text::as_utf8;
 use serde::Deserializer as _;
 use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -19,7 +20,7 @@ pub struct Fields(Vec<(String, Option<String>)>);
 impl Fields {
     /// Parses a body using the command's `schema`. `None` unless it is a JSON object without duplicate fields.
     pub fn read(schema: &Value, body: &[u8]) -> Option<Self> {
-        let text = variant::as_utf8(body);
+        let text = as_utf8(body);
         let mut json = serde_json::Deserializer::from_slice(&text);
         let fields = json.deserialize_map(Reader(declared(schema))).ok()?;
         json.end().ok()?;

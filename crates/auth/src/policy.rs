@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use phalanx_base::claim_source::ClaimSource;
+use phalanx_base::util::text_file;
 use serde_json::json;
 use toml_edit::{Document, Item, TableLike, Value};
 
@@ -184,7 +185,7 @@ impl Policy {
     /// Parses the text of a policy file. `file` is only named in error messages, and is not read.
     pub fn parse(file: &Path, text: &str) -> Result<Self, PolicyError> {
         let mut reader = Reader {
-            text: text.trim_start_matches('\u{feff}'),
+            text,
             mistakes: Vec::new(),
             policy: Self {
                 roles: BTreeMap::new(),
@@ -229,7 +230,7 @@ impl Policy {
 
 /// The text of a policy file.
 pub fn read(file: &Path) -> Result<String, PolicyError> {
-    std::fs::read_to_string(file).map_err(|source| PolicyError::Unreadable {
+    text_file::read(file).map_err(|source| PolicyError::Unreadable {
         file: file.to_owned(),
         source,
     })

@@ -16,6 +16,7 @@ pub mod ownership;
 pub mod privacy;
 pub mod rate_limit;
 pub mod secret;
+pub mod text_file;
 pub mod verifier;
 
 pub use self::backoff::Backoff;

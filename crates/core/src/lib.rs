@@ -13,4 +13,6 @@ pub mod hidden;
 #[doc(hidden)]
 pub mod replay;
 #[doc(hidden)]
+pub mod text;
+#[doc(hidden)]
 pub mod views;

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use percent_encoding::percent_decode_str;
-use phalanx_actors::format::{idempotency, variant};
+use phalanx_actors::format::idempotency;
 use phalanx_actors::inbox::Attributes;
+use phalanx_actors::text::as_utf8;
 use phalanx_base::http_values::{is_json, time};
 use serde_json::value::RawValue;
 
@@ -155,7 +156,7 @@ fn header_values(headers: &HeaderMap) -> Result<BTreeMap<String, String>, Invali
 
 /// One event or a batch, whichever the body is.
 fn structured(body: &[u8]) -> Result<Vec<Event>, InvalidMessage> {
-    let text = variant::as_utf8(body);
+    let text = as_utf8(body);
     if text.trim_ascii_start().first() != Some(&b'[') {
         return Ok(vec![event(Form::Structured, &text)?]);
     }

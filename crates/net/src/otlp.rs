@@ -17,6 +17,7 @@ use phalanx_base::settings::{Settings, TracingSettings};
 use phalanx_base::telemetry::trace::Tracer;
 use phalanx_base::telemetry::variables::{Export, OtelVariables};
 use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_base::util::text_file;
 use tokio::runtime::Handle;
 
 use super::http_client::{self, HttpClient, HttpClientError};
@@ -107,11 +108,11 @@ fn read_headers(file: &Path) -> Result<HeaderMap, OtlpError> {
     if file.as_os_str().is_empty() {
         return Ok(headers);
     }
-    let text = std::fs::read_to_string(file).map_err(|source| OtlpError::UnreadableHeaders {
+    let text = text_file::read(file).map_err(|source| OtlpError::UnreadableHeaders {
         file: file.to_owned(),
         source,
     })?;
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = text.lines().map(str::trim);
     for (line, text) in (1..).zip(lines) {
         if text.is_empty() || text.starts_with('#') {
             continue;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueHint};
 use http::HeaderValue;
 use parking_lot::Mutex;
+use phalanx_base::util::text_file;
 use phalanx_net::http_client::HttpClientError;
 
 /// The environment variable that holds the token. There is no equivalent flag, because other users can see command
@@ -69,7 +70,7 @@ impl ClientOptions {
     fn read_token(&self) -> Result<Option<HeaderValue>, OptionsError> {
         let (text, origin) = match given(self.token_file.as_ref()) {
             Some(file) => {
-                let text = std::fs::read_to_string(&file).map_err(|source| {
+                let text = text_file::read(&file).map_err(|source| {
                     let file = file.clone();
                     OptionsError::Unreadable { file, source }
                 })?;
@@ -83,7 +84,7 @@ impl ClientOptions {
                 None => return Ok(None),
             },
         };
-        let token = text.trim_start_matches('\u{feff}').trim();
+        let token = text.trim();
         let token = token.trim_matches(['"', '\'']);
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         let is_word = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use clap::{Args, ValueHint};
 use phalanx_actors::layout::{self, Layout};
 use phalanx_answers::backup;
+use phalanx_base::util::text_file;
 use phalanx_cluster::membership::advice::ClusterStatus;
 use phalanx_cluster::survey::{SurveyPage, TypeSummary};
 use serde::de::DeserializeOwned;
@@ -119,7 +120,7 @@ impl Arguments {
 
 fn read_settings(file: &Path) -> Result<DocumentMut, ExitCode> {
     let unusable = |cause: &str| output::unusable(&format_args!("{}: {cause}", file.display()));
-    let text = std::fs::read_to_string(file).map_err(|error| unusable(&error.to_string()))?;
+    let text = text_file::read(file).map_err(|error| unusable(&error.to_string()))?;
     // The error's own text would quote the line, which may hold a password.
     let settings: DocumentMut =
         (text.parse()).map_err(|error: toml_edit::TomlError| unusable(error.message()))?;

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use phalanx_actors::text::{self, NotText};
 use phalanx_engine::{EngineError, Engines, Limits, Program};
 use phalanx_modules::{InvalidName, check_name};
 
@@ -168,35 +169,16 @@ fn read(file: &Path) -> Result<Vec<u8>, BundleError> {
     })
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, and drops the mark.
 fn decode(file: &Path, bytes: &[u8]) -> Result<String, BundleError> {
-    let invalid_after = |valid: &str| BundleError::Encoding {
+    let decoded = match bytes {
+        // UTF-16 without a byte order mark would pass as UTF-8.
+        [0, ..] | [_, 0, ..] => Err(NotText { line: 1 }),
+        _ => text::decode(bytes),
+    };
+    decoded.map_err(|NotText { line }| BundleError::Encoding {
         file: file.into(),
-        line: valid.matches('\n').count() + 1,
-    };
-    let unit_of = match bytes {
-        [0xFF, 0xFE, ..] => u16::from_le_bytes,
-        [0xFE, 0xFF, ..] => u16::from_be_bytes,
-        // Reject UTF-16 without a byte order mark, which could pass as valid UTF-8.
-        [0, ..] | [_, 0, ..] => return Err(invalid_after("")),
-        _ => {
-            return match bytes.utf8_chunks().next() {
-                Some(chunk) if !chunk.invalid().is_empty() => Err(invalid_after(chunk.valid())),
-                Some(chunk) => Ok(chunk.valid().trim_start_matches('\u{feff}').to_owned()),
-                None => Ok(String::new()),
-            };
-        }
-    };
-    let (pairs, rest) = bytes[2..].as_chunks::<2>();
-    let mut text = String::new();
-    for character in char::decode_utf16(pairs.iter().copied().map(unit_of)) {
-        let character = character.map_err(|_| invalid_after(&text))?;
-        text.push(character);
-    }
-    match rest {
-        [] => Ok(text),
-        _ => Err(invalid_after(&text)),
-    }
+        line,
+    })
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use std::process::ExitCode;
 use clap::{Args, ValueHint};
 use phalanx_base::settings::{LoadedSettings, Settings, SettingsError, VARIABLE_PREFIX};
 use phalanx_base::telemetry;
+use phalanx_base::util::text_file;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::client_types::{ClientTypes, ClientTypesError};
@@ -260,7 +261,7 @@ fn loopback_address(text: &str) -> Result<SocketAddr, AddressError> {
 /// Rejects sections that are not in `SECTIONS`. Unreadable or invalid TOML is ignored here, because
 /// loading the settings reports it with a line number.
 fn check_sections(file: &Path) -> Result<(), SetupError> {
-    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let text = text_file::read(file).unwrap_or_default();
     let document: toml_edit::DocumentMut = text.parse().unwrap_or_default();
     let other = document.iter().find(|(name, _)| !SECTIONS.contains(name));
     other.map_or(Ok(()), |(section, _)| {

@@ -74,6 +74,23 @@ fn a_new_token_has_the_claims_that_it_was_given() {
 }
 
 #[test]
+fn a_new_token_is_added_to_a_policy_in_utf_16() {
+    let secured = Secured::new();
+    let saved = format!("\u{feff}{}", super::policy());
+    let saved: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&secured.policy, saved).unwrap();
+
+    let mut command = phalanx(secured.policy.parent().unwrap());
+    let (code, token, said) = outcome(command.args(["token", "new", "--policy", "policy.toml"]));
+
+    assert_eq!(code, 0, "{said}");
+    let whoami = bearing(token.trim(), Request::get("/v1/whoami"));
+    wait::until("the token works", SOON, || {
+        (secured.node.send(&whoami).status == 200).then_some(())
+    });
+}
+
+#[test]
 fn a_new_token_works_without_a_restart_and_only_its_hash_is_kept() {
     let secured = Secured::new();
     let directory = secured.policy.parent().unwrap();

@@ -211,11 +211,10 @@ fn every_command_takes_a_token_and_a_ca() {
     };
     https.open_account();
     let (directory, url) = (https.directory.path(), https.url.as_str());
-    fs::write(
-        directory.join("root.token"),
-        format!("\u{feff}{}\r\n", token("root")),
-    )
-    .unwrap();
+    // As Windows PowerShell's `>` writes it.
+    let saved = format!("\u{feff}{}\r\n", token("root"));
+    let saved: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(directory.join("root.token"), saved).unwrap();
     let credentials = ["--ca", "ca.crt", "--token-file", "root.token"];
     let bench = [
         "--clients",

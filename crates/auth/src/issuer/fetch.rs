@@ -10,7 +10,7 @@ use http::header::{ACCEPT, AUTHORIZATION, PROXY_AUTHORIZATION, USER_AGENT};
 use http::uri::Scheme;
 use http::{HeaderValue, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Empty, Limited};
-use phalanx_actors::format::variant::as_utf8;
+use phalanx_actors::text::as_utf8;
 use phalanx_base::settings::{IssuerSettings, is_protected_url};
 use phalanx_base::util::secret::{Expected, SecretFile};
 use phalanx_net::http_client::{self, HttpClient, Proxy};

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::alphabet::URL_SAFE;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use jsonwebtoken::{Algorithm, DecodingKey};
-use phalanx_actors::format::variant::as_utf8;
+use phalanx_actors::text::as_utf8;
 use serde_json::Value;
 
 use super::KeysError;

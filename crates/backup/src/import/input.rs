@@ -4,10 +4,11 @@
 use std::fmt;
 use std::io;
 
+use phalanx_actors::text::Decoder;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-const BOM: &[u8] = b"\xef\xbb\xbf";
+const BOM: &[u8] = "\u{feff}".as_bytes();
 const READ_BYTES: usize = 1 << 20;
 
 /// Why the input cannot be split into events.
@@ -67,7 +68,9 @@ enum State {
 
 pub(super) struct Input<R> {
     reader: R,
+    decoder: Decoder,
     max_event_bytes: usize,
+    /// In UTF-8.
     buffer: Vec<u8>,
     /// Where the unread part of the buffer begins.
     start: usize,
@@ -84,6 +87,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
     pub(super) fn new(reader: R, max_event_bytes: usize) -> Self {
         Self {
             reader,
+            decoder: Decoder::default(),
             max_event_bytes,
             buffer: Vec::new(),
             start: 0,
@@ -105,11 +109,13 @@ impl<R: AsyncRead + Unpin> Input<R> {
         self.buffer.drain(..self.start);
         self.start = 0;
         let enough = (2 * self.buffer.len()).min(self.max_event_bytes);
+        let mut piece = Vec::with_capacity(READ_BYTES);
         while !self.has_ended && self.buffer.len() <= enough {
-            self.buffer.reserve(READ_BYTES);
-            let count = self.reader.read_buf(&mut self.buffer).await?;
+            piece.clear();
+            let count = self.reader.read_buf(&mut piece).await?;
             self.bytes_read += count as u64;
             self.has_ended = count == 0;
+            self.decoder.push(&piece, self.has_ended, &mut self.buffer);
         }
         Ok(())
     }
@@ -210,8 +216,8 @@ mod tests {
     use super::*;
 
     /// Reads `text` in two chunks, divided at `split`.
-    async fn read(text: &str, split: usize, limit: usize) -> Result<Vec<String>, String> {
-        let (first, second) = text.as_bytes().split_at(split);
+    async fn read(text: &[u8], split: usize, limit: usize) -> Result<Vec<String>, String> {
+        let (first, second) = text.split_at(split);
         let mut input = Input::new(first.chain(second), limit);
         let mut events = Vec::new();
         loop {
@@ -236,16 +242,19 @@ mod tests {
             "line 4, event 2 of the batch: {}",
             "line 6: {}",
         ];
-        for split in 0..=text.len() {
-            assert_eq!(read(&text, split, 100).await.unwrap(), expected, "{split}");
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.as_bytes(), &utf16] {
+            for split in 0..=bytes.len() {
+                assert_eq!(read(bytes, split, 100).await.unwrap(), expected, "{split}");
+            }
         }
     }
 
     #[tokio::test]
     async fn an_event_may_have_exactly_the_limit() {
         for split in 0..9 {
-            assert_eq!(read("{\"a\":12}\n", split, 8).await.unwrap().len(), 1);
-            let error = read("{\"a\":123}\n", split, 8).await.unwrap_err();
+            assert_eq!(read(b"{\"a\":12}\n", split, 8).await.unwrap().len(), 1);
+            let error = read(b"{\"a\":123}\n", split, 8).await.unwrap_err();
             assert!(error.contains("larger than 8 bytes"), "{error}");
         }
     }

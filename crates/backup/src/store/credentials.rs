@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
+use phalanx_base::util::text_file;
 
 /// Why the store's credentials cannot be loaded. The messages never include the file's contents.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +46,7 @@ impl CredentialsFile {
         if file.as_os_str().is_empty() {
             return Err(CredentialsError::NotConfigured { store: "S3" });
         }
-        parse(file, std::fs::read_to_string(file))?;
+        parse(file, text_file::read(file))?;
         Ok(Self(file.to_owned()))
     }
 }
@@ -55,7 +56,7 @@ impl CredentialProvider for CredentialsFile {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        match parse(&self.0, tokio::fs::read_to_string(&self.0).await) {
+        match parse(&self.0, text_file::read_async(&self.0).await) {
             Ok(credential) => Ok(Arc::new(credential)),
             Err(error) => Err(object_store::Error::Generic {
                 store: "S3",
@@ -73,7 +74,7 @@ fn parse(file: &Path, text: io::Result<String>) -> Result<AwsCredential, Credent
     })?;
     let mut is_default = true;
     let mut pairs = Vec::new();
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
             is_default = line.eq_ignore_ascii_case("[default]");
         } else if is_default && let Some((key, value)) = line.split_once('=') {
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn the_default_profile_and_shell_variables_are_read() {
         for text in [
-            "\u{feff}[default]\r\naws_access_key_id = id\r\naws_secret_access_key = a/b=\r\n",
+            "[default]\r\naws_access_key_id = id\r\naws_secret_access_key = a/b=\r\n",
             "[other]\naws_access_key_id=x\n[default]\naws_access_key_id=id\naws_secret_access_key=a/b=",
             "# keys\nexport AWS_ACCESS_KEY_ID=\"id\"\nAWS_SECRET_ACCESS_KEY='a/b='\n",
         ] {

@@ -16,6 +16,7 @@ use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use phalanx_base::settings::BackupSettings;
+use phalanx_base::util::text_file;
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
@@ -85,7 +86,7 @@ pub(super) fn parse_token(
     let file = file.to_owned();
     match text {
         Err(source) => Err(CredentialsError::UnreadableToken { file, source }),
-        Ok(text) => match text.trim_start_matches('\u{feff}').trim() {
+        Ok(text) => match text.trim() {
             // A token has no inner whitespace. Such text is probably from the wrong file, and must not be sent.
             token if token.is_empty() || token.contains(char::is_whitespace) => {
                 Err(CredentialsError::NoToken { file })
@@ -103,7 +104,7 @@ pub(super) async fn post_token(
     form: &str,
     token_file: &Path,
 ) -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>> {
-    let text = tokio::fs::read_to_string(token_file).await;
+    let text = text_file::read_async(token_file).await;
     let token = parse_token(token_file, text)?;
     let form = format!("{form}{}", utf8_percent_encode(&token, NON_ALPHANUMERIC));
     let request = http::Request::post(endpoint)
@@ -134,7 +135,7 @@ impl WebIdentity {
             return Err(CredentialsError::IncompleteIdentity { needed });
         }
         let file = &settings.web_identity_token_file;
-        parse_token(file, std::fs::read_to_string(file))?;
+        parse_token(file, text_file::read(file))?;
         Ok(Self {
             client,
             endpoint: endpoint(settings),

@@ -2,7 +2,6 @@
 //!
 //! Lines and columns start at 1, and columns count characters, as in editors.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 
@@ -12,10 +11,11 @@ use super::declaration::join;
 use super::error::SettingsError;
 use super::origin::Origin;
 use super::tree::{self, Node, Tree};
+use crate::util::text_file;
 
 /// Parses a file into its top-level entries.
 pub(crate) fn read(path: &Path) -> Result<Vec<(String, Tree)>, SettingsError> {
-    let text = fs::read_to_string(path).map_err(|source| match source.kind() {
+    let text = text_file::read(path).map_err(|source| match source.kind() {
         io::ErrorKind::NotFound => SettingsError::Missing {
             path: path.to_owned(),
         },

@@ -23,12 +23,6 @@ pub fn replace_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
-/// Drops a UTF-8 byte order mark, which would hide the first section of a PEM file.
-#[must_use]
-pub fn without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
-}
-
 /// Whether to ignore this entry when checking that a data directory is empty. The directory may be a mount point
 /// with `lost+found`, or a home directory with hidden files such as `.pgpass`. A node keeps no data in either.
 pub fn is_ignored_entry(name: &OsStr) -> bool {

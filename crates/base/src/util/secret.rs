@@ -110,14 +110,10 @@ fn malformed(file: &Path, expected: Expected) -> SecretError {
 }
 
 fn read(file: &Path) -> Result<String, SecretError> {
-    let bytes = std::fs::read(file).map_err(|source| SecretError::Unreadable {
+    let text = super::text_file::read(file).map_err(|source| SecretError::Unreadable {
         file: file.to_owned(),
         source,
     })?;
-    // Windows PowerShell's `>` writes UTF-16.
-    let bytes = phalanx_actors::format::variant::as_utf8(&bytes);
-    let text = str::from_utf8(&bytes);
-    let text = text.map_err(|_| malformed(file, Expected("text in UTF-8".to_owned())))?;
     match text.trim() {
         "" => Err(SecretError::Empty(file.to_owned())),
         secret => Ok(secret.to_owned()),

@@ -5,6 +5,7 @@
 //! a node with another release handles it.
 
 use super::variant::json_text;
+use crate::text::as_utf8;
 
 /// How many bytes of [`Fingerprint::canonical`] hash an inbox's command. The rest hold its [`event_checksum`].
 const MAPPED_BYTES: usize = 14;
@@ -35,7 +36,7 @@ impl Fingerprint {
 
     /// Also matches retries that serialize the same JSON differently. The body must be valid JSON.
     pub fn of_value(command: &str, body: &[u8]) -> Self {
-        let canonical = json_text::canonical(&json_text::utf8(body));
+        let canonical = json_text::canonical(&as_utf8(body));
         let canonical = canonical.filter(|canonical| canonical != body);
         Self {
             canonical: canonical.map(|canonical| hash(command, &canonical)),
@@ -85,7 +86,7 @@ pub fn event_checksum<'a>(context: impl IntoIterator<Item = Option<&'a [u8]>>, j
         hasher.update(part.unwrap_or_default());
     }
     hasher.update(
-        json_text::canonical(&json_text::utf8(json))
+        json_text::canonical(&as_utf8(json))
             .as_deref()
             .unwrap_or(json),
     );

@@ -171,15 +171,9 @@ pub struct Mismatch {
     pub detail: String,
 }
 
-/// Converts a body to UTF-8 according to its byte order mark, if it has one, and removes the mark.
-#[must_use]
-pub fn as_utf8(body: &[u8]) -> std::borrow::Cow<'_, [u8]> {
-    json_text::utf8(body)
-}
-
 /// Parses a body, accepting byte order marks and integers written like `100.0`.
 fn leniently<T>(body: &[u8], parse: impl Fn(&[u8]) -> Result<T, Mismatch>) -> Result<T, Mismatch> {
-    let text = json_text::utf8(body);
+    let text = crate::text::as_utf8(body);
     parse(&text).or_else(|mismatch| match json_text::with_integers(&text) {
         Some(text) => parse(&text),
         None => Err(mismatch),

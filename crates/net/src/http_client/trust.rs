@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
-use phalanx_base::util::files::without_bom;
+use phalanx_actors::text::as_utf8;
 use phalanx_base::util::verifier::Verifier;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
@@ -17,8 +17,8 @@ pub(super) fn of_file(file: &Path) -> Result<Verifier, HttpClientError> {
         file: file.to_owned(),
         source,
     })?;
-    let pem = without_bom(&bytes);
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let pem = as_utf8(&bytes);
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let trust = Verifier::web(certificates.unwrap_or_default());
     if trust.lacks_roots() {
         let file = file.to_owned();

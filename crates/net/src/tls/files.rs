@@ -7,8 +7,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use phalanx_actors::text::as_utf8;
 use phalanx_base::settings::TlsSettings;
-use phalanx_base::util::files::without_bom;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{Error, RootCertStore};
@@ -189,7 +189,7 @@ pub(super) fn read(key: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> 
         file: file.to_owned(),
         source,
     })?;
-    Ok(without_bom(&bytes).to_vec())
+    Ok(as_utf8(&bytes).into_owned())
 }
 
 pub(super) fn certificates(

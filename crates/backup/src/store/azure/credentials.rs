@@ -7,6 +7,7 @@ use std::sync::Arc;
 use object_store::CredentialProvider;
 use object_store::azure::{AzureAccessKey, AzureCredential, split_sas};
 use phalanx_base::settings::BackupSettings;
+use phalanx_base::util::text_file;
 
 use super::store_error;
 use super::workload_identity::WorkloadIdentity;
@@ -38,7 +39,7 @@ impl Credentials {
         if file.as_os_str().is_empty() {
             return Err(CredentialsError::NotConfigured { store: "Azure" });
         }
-        parse_file(file, std::fs::read_to_string(file))?;
+        parse_file(file, text_file::read(file))?;
         Ok(Self::File(file.clone()))
     }
 }
@@ -50,7 +51,7 @@ impl CredentialProvider for Credentials {
     async fn get_credential(&self) -> object_store::Result<Arc<AzureCredential>> {
         match self {
             Self::File(file) => {
-                let text = tokio::fs::read_to_string(file).await;
+                let text = text_file::read_async(file).await;
                 parse_file(file, text).map(Arc::new).map_err(store_error)
             }
             Self::Identity(identity) => identity.access_token().await.map_err(store_error),
@@ -70,10 +71,7 @@ fn parse_file(file: &Path, text: io::Result<String>) -> Result<AzureCredential, 
 /// only the settings decide where requests go.
 fn parse(text: &str) -> Option<AzureCredential> {
     // The Azure CLI prints a token in quotes by default.
-    let text = text
-        .trim_start_matches('\u{feff}')
-        .trim()
-        .trim_matches(['"', '\'']);
+    let text = text.trim().trim_matches(['"', '\'']);
     let in_connection_string = text.split(';').find_map(|field| {
         let (name, value) = field.trim().split_once('=')?;
         let is_secret = name.eq_ignore_ascii_case("AccountKey")
@@ -103,7 +101,7 @@ mod tests {
     #[test]
     fn a_key_is_read_alone_or_from_a_connection_string() {
         for text in [
-            "\u{feff}a+b/cw==\r\n",
+            "a+b/cw==\r\n",
             "\"a+b/cw==\"\n",
             "DefaultEndpointsProtocol=https;AccountName=a;AccountKey=a+b/cw==;EndpointSuffix=invalid\n",
             "AccountName=a;\r\naccountkey=a+b/cw==",
@@ -117,7 +115,7 @@ mod tests {
     fn a_sas_token_is_read_alone_or_from_a_url_or_a_connection_string() {
         for text in [
             "sp=rwdl&sig=a+b=",
-            "\u{feff}?sp=rwdl&sig=a%2Bb%3D\r\n",
+            "?sp=rwdl&sig=a%2Bb%3D\r\n",
             "\"sp=rwdl&sig=a%2Bb%3D\"\n",
             "https://a.blob.invalid/c?sp=rwdl&sig=a%2Bb%3D",
             "BlobEndpoint=https://a.blob.invalid/;SharedAccessSignature=sp=rwdl&sig=a%2Bb%3D",

@@ -15,6 +15,7 @@ use object_store::azure::AzureCredential;
 use object_store::azure::authority_hosts::AZURE_PUBLIC_CLOUD;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use phalanx_base::settings::BackupSettings;
+use phalanx_base::util::text_file;
 use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -74,7 +75,7 @@ impl WorkloadIdentity {
             return Err(CredentialsError::IncompleteIdentity { needed });
         };
         let file = &settings.web_identity_token_file;
-        parse_token(file, std::fs::read_to_string(file))?;
+        parse_token(file, text_file::read(file))?;
         Ok(Self {
             client,
             endpoint: format!("{authority}/{tenant}/oauth2/v2.0/token"),

@@ -376,6 +376,28 @@ fn a_file_that_is_missing_or_unreadable_is_named() {
 }
 
 #[test]
+fn a_file_may_be_utf_16_and_another_encoding_is_refused_with_its_line() {
+    let file = given("");
+    let text = "\u{feff}[node]\r\nid = 7\r\n".encode_utf16();
+    std::fs::write(&file.path, Vec::from_iter(text.flat_map(u16::to_le_bytes))).unwrap();
+
+    let loaded = Settings::load_with(Some(&file.path), []).unwrap();
+
+    assert_eq!(loaded.settings.node.id, 7);
+
+    std::fs::write(&file.path, b"[node]\n# Zo\xEB\n").unwrap();
+
+    let error = Settings::load_with(Some(&file.path), [])
+        .unwrap_err()
+        .to_string();
+
+    assert!(
+        error.contains("node.toml") && error.contains("line 2 is not valid UTF-8"),
+        "{error}"
+    );
+}
+
+#[test]
 fn the_entries_written_as_toml_load_to_the_same_settings() {
     let text = "[node]\nid = 9\ndata_dir = 'C:\\odd \"dir\"'\n[[cluster.peers]]\nid = 2\n\
                 address = \"[::1]:5\"\n[journal]\nmax_open_files = -1\n";

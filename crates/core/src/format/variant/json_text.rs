@@ -2,7 +2,6 @@
 //!
 //! Numbers are handled as decimal text, so none is rounded.
 
-use std::borrow::Cow;
 use std::ops::Range;
 
 /// The deepest nesting that [`canonical`] follows; `serde_json` parses no deeper.
@@ -10,24 +9,6 @@ const MAX_DEPTH: usize = 128;
 
 /// Digits of the largest Rust integer.
 const MAX_INTEGER_DIGITS: usize = 39;
-
-/// The body in UTF-8, without a byte order mark. Windows tools write such a mark, and some encode in UTF-16.
-pub(crate) fn utf8(body: &[u8]) -> Cow<'_, [u8]> {
-    let utf16 = |text: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (units, rest) = text.as_chunks::<2>();
-        let units: Vec<u16> = units.iter().copied().map(unit).collect();
-        match String::from_utf16(&units) {
-            Ok(text) if rest.is_empty() => Cow::Owned(text.into_bytes()),
-            _ => Cow::Borrowed(body),
-        }
-    };
-    match body {
-        [0xEF, 0xBB, 0xBF, text @ ..] => Cow::Borrowed(text),
-        [0xFF, 0xFE, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xFE, 0xFF, text @ ..] => utf16(text, u16::from_be_bytes),
-        _ => Cow::Borrowed(body),
-    }
-}
 
 /// Rewrites numbers such as `100.0` and `1e2`, which JSON Schema counts as integers, to `100`. Returns `None`
 /// if `text` has no such number.

@@ -8,9 +8,9 @@ use axum::extract::State;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, StatusCode, request};
-use phalanx_actors::format::variant::as_utf8;
 use phalanx_actors::modules::contracts::Item;
 use phalanx_actors::request::Failure;
+use phalanx_actors::text::as_utf8;
 use phalanx_answers::modules::{
     Activate, ActiveModule, AllDeployed, Deployed, ModuleActivation, ModuleList, Sources,
     UniqueStatus,

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode, Uri, request};
 use phalanx_actors::format::erasure::{ERASE_COMMAND, NOT_ERASABLE};
-use phalanx_actors::format::variant;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Precondition};
+use phalanx_actors::text::as_utf8;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_cluster::effects::outcome::Settlement;
 use phalanx_erasure::{ClaimCursor, Obstacle, Status};
@@ -254,7 +254,7 @@ async fn refuse_fields(body: Body, detail: &'static str) -> Result<(), Problem> 
     // The middleware has already read the body within its limits.
     let body = axum::body::to_bytes(body, usize::MAX).await;
     let body = body.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
-    let text = variant::as_utf8(&body);
+    let text = as_utf8(&body);
     let fields = serde_json::from_slice::<Option<Map<String, Value>>>(&text);
     if text.trim_ascii().is_empty() || fields.is_ok_and(|it| it.is_none_or(|it| it.is_empty())) {
         return Ok(());

@@ -14,10 +14,10 @@ use futures_util::{StreamExt as _, stream};
 use http::header::IF_MATCH;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::lasting;
-use phalanx_actors::format::variant;
 use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure, Origin};
+use phalanx_actors::text::as_utf8;
 use phalanx_auth::Need;
 use phalanx_base::telemetry::activity::is_observed;
 use serde::Deserialize;
@@ -159,7 +159,7 @@ async fn answer(State(app): AppState, parts: request::Parts, JsonText(body): Jso
     refuse_item_headers(&parts.headers)?;
     let principal = app.callers.principal(&parts)?;
     let headers = CommandHeaders::read(&parts.headers, principal, timeline::accepts(&app))?;
-    let text = variant::as_utf8(&body);
+    let text = as_utf8(&body);
     let (items, keys) = match parse(&text)? {
         Items::Commands(items, keys) => (items, keys),
         Items::Transactions(_) if is_dry_run => {

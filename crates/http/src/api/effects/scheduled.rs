@@ -16,6 +16,7 @@ use phalanx_actors::format::variant;
 use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin};
+use phalanx_actors::text::as_utf8;
 use phalanx_auth::Need;
 use phalanx_base::http_values::time;
 use phalanx_base::util::duration;
@@ -129,7 +130,7 @@ pub(crate) async fn create(
     let command = ScheduledCommand {
         target,
         command: request.command,
-        body: String::from_utf8_lossy(&variant::as_utf8(&request.body)).into_owned(),
+        body: String::from_utf8_lossy(&as_utf8(&request.body)).into_owned(),
         precondition: request.precondition,
         occurred_at_us: origin
             .and_then(|o| o.occurred_at)

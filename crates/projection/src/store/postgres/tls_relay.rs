@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_actors::text::as_utf8;
 use phalanx_base::util::verifier::{Verifier, crypto_provider};
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
@@ -209,7 +210,7 @@ impl Pem {
         let read = tokio::fs::read(path).await;
         let bytes = read
             .map_err(|error| io::Error::other(format!("failed to read `{parameter}`: {error}")))?;
-        Ok(phalanx_base::util::files::without_bom(&bytes).to_vec())
+        Ok(as_utf8(&bytes).into_owned())
     }
 
     async fn certificates(&self, parameter: &str) -> io::Result<Vec<CertificateDer<'static>>> {

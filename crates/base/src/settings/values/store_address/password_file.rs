@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use phalanx_actors::text::as_utf8;
 use sqlx::postgres::PgConnectOptions;
 
 /// The default socket directory on Linux. For a connection through it, libpq searches the password file for
@@ -94,6 +95,8 @@ impl PasswordFile {
             return Err(NoPassword::Exposed(path.to_owned()));
         }
         let bytes = fs::read(path).map_err(unreadable)?;
+        // Lines for other databases may be in any encoding.
+        let bytes = as_utf8(&bytes);
         let text = String::from_utf8_lossy(&bytes);
         let found = self.hosts.iter().find_map(|host| {
             let wanted = [host, &self.port, &self.database, &self.user];
