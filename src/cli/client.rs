@@ -111,11 +111,6 @@ pub(crate) fn get_with(
     Ok(send(url, Method::GET, path, headers, None, time_limit)?.body)
 }
 
-/// Like [`get`], but also returns the headers.
-pub(crate) fn get_page(url: &str, path: &str, time_limit: Duration) -> Result<Page, RequestError> {
-    send(url, Method::GET, path, &[], None, time_limit)
-}
-
 /// Like [`get`], for `POST` with a JSON body.
 pub(crate) fn post(
     url: &str,

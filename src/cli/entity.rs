@@ -12,18 +12,17 @@ mod tables;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use http::Method;
 use phalanx_actors::names::StreamName;
 use phalanx_base::util::text_file;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{EXIT_UNUSABLE, output, refusal};
-use crate::cli::client::{self, NodeUrl, RequestError};
-
-/// How long a node may take to answer; it may have to find a leader, or fold a long history.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+use super::ask::{Answer, Connection, Failure, Node, encoded};
+use super::client::NodeUrl;
+use super::{EXIT_UNUSABLE, output};
 
 /// Exit code for a missing aggregate or sequence number.
 const EXIT_ABSENT: u8 = 3;
@@ -64,11 +63,8 @@ struct Target {
     /// The aggregate, as in account/a-1
     #[arg(value_name = "TYPE/ID", value_parser = stream)]
     stream: StreamName,
-    #[arg(from_global)]
-    url: String,
-    /// Print the node's response as JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 #[derive(Debug, Args)]
@@ -172,7 +168,7 @@ impl Arguments {
             Command::At(at) => at.run(),
             Command::Diff(diff) => {
                 let path = format!("/diff?from={}&to={}", diff.from, diff.to);
-                diff.target.show(diff.target.get(&path, &[]), tables::diff)
+                diff.target.show(diff.target.get(&path), tables::diff)
             }
             Command::WhatIf(what_if) => what_if.run(),
             Command::Send(send) => send.run(),
@@ -191,8 +187,12 @@ impl Get {
             Some(position) => format!("?after={}", encoded(position)),
             None => String::new(),
         };
-        self.target
-            .show(self.target.get(&path, &headers), tables::state)
+        let node = Node {
+            headers: &headers,
+            ..self.target.connection.node()
+        };
+        let state = node.get(&self.target.path(&path));
+        self.target.show(state, tables::state)
     }
 }
 
@@ -201,13 +201,14 @@ impl History {
         let (from, limit) = (self.from, self.limit);
         let stored = if self.stored { "&stored=true" } else { "" };
         let path = format!("/events?from_sequence={from}&limit={limit}{stored}");
-        let path = self.target.path(&path);
-        let (body, link) = match client::get_page(&self.target.url, &path, REQUEST_TIMEOUT) {
-            Ok(page) => (Ok(page.body), page.link),
-            Err(error) => (Err(error), None),
-        };
-        let next = link.as_deref().and_then(first_of_next_page);
-        self.target.show(body, |page| tables::history(page, next))
+        let (node, mut next) = (self.target.connection.node(), None);
+        let page = node.send(Method::GET, &self.target.path(&path), None);
+        let events = page.and_then(|page| {
+            next = page.link.as_deref().and_then(first_of_next_page);
+            node.parse::<Vec<Value>>(page.body)
+        });
+        self.target
+            .show(events, |events| tables::history(events, next))
     }
 }
 
@@ -218,7 +219,7 @@ impl At {
             (None, Some(time)) => format!("?as_of={}", encoded(time)),
             (None, None) => String::new(),
         };
-        self.target.show(self.target.get(&path, &[]), tables::state)
+        self.target.show(self.target.get(&path), tables::state)
     }
 }
 
@@ -229,7 +230,7 @@ impl WhatIf {
             Err(reason) => return output::unusable(&reason),
         };
         let path = self.target.path("/what-if");
-        let response = client::post(&self.target.url, &path, &body, REQUEST_TIMEOUT);
+        let response = self.target.connection.node().post(&path, body);
         self.target.show(response, tables::what_if)
     }
 }
@@ -279,45 +280,29 @@ impl Target {
         aggregate_path(&self.stream, rest)
     }
 
-    fn get(&self, rest: &str, headers: &[(&str, &str)]) -> Result<Vec<u8>, RequestError> {
-        client::get_with(&self.url, &self.path(rest), headers, REQUEST_TIMEOUT)
+    fn get<T: DeserializeOwned>(&self, rest: &str) -> Result<Answer<T>, Failure> {
+        self.connection.node().get(&self.path(rest))
     }
 
-    /// Prints the error and chooses the exit code.
-    fn refused(&self, error: &RequestError) -> ExitCode {
-        let shown = refusal::show(error, refusal::Subject::Node(&self.url), self.json);
-        match refusal::problem(error).and_then(|problem| problem["status"].as_u64()) {
+    /// Prints an answer or a failure, and chooses the exit code.
+    fn show<T>(
+        &self,
+        answer: Result<Answer<T>, Failure>,
+        table: impl FnOnce(&T) -> String,
+    ) -> ExitCode {
+        let status = answer.as_ref().err().and_then(status_of);
+        let report = answer.map(|it| it.report(table(&it)));
+        let code = self.connection.node().finish(report);
+        match status {
             Some(404 | 410) => ExitCode::from(EXIT_ABSENT),
             Some(400..=428 | 430..=499) => ExitCode::from(EXIT_UNUSABLE),
-            _ => shown,
+            _ => code,
         }
     }
+}
 
-    /// Prints a response or an error.
-    fn show(
-        &self,
-        response: Result<Vec<u8>, RequestError>,
-        table: impl FnOnce(&Value) -> Option<String>,
-    ) -> ExitCode {
-        let body = match response {
-            Ok(body) => body,
-            Err(error) => return self.refused(&error),
-        };
-        let read: Result<Value, _> = serde_json::from_slice(&body);
-        let text = match read {
-            // Print the raw body: reserializing would lose digits and field order.
-            Ok(_) if self.json => Some([&body[..], b"\n"].concat()),
-            Ok(value) => table(&value).map(String::into_bytes),
-            Err(_) => None,
-        };
-        match text {
-            Some(text) => output::result(&text),
-            None => output::failed(&format_args!(
-                "failed to parse the response from {}",
-                self.url
-            )),
-        }
-    }
+fn status_of(failure: &Failure) -> Option<u16> {
+    failure.problem().map(|it| it.status)
 }
 
 /// Extracts the next page's first sequence number from a history response's `Link` header.
@@ -325,12 +310,6 @@ fn first_of_next_page(link: &str) -> Option<u64> {
     let (_, rest) = link.split_once("from_sequence=")?;
     let end = rest.find(|c: char| !c.is_ascii_digit())?;
     rest.get(..end)?.parse().ok()
-}
-
-/// Percent-encodes a query value.
-pub(super) fn encoded(value: &str) -> String {
-    use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-    utf8_percent_encode(value, NON_ALPHANUMERIC).to_string()
 }
 
 #[cfg(test)]

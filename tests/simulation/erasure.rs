@@ -19,8 +19,9 @@ use phalanx_actors::hidden::{PURGE_REQUEST_TYPE, SCHEDULE_TYPE};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::Clock as _;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind};
+use phalanx_answers::erasure::PurgeProgress;
 use phalanx_cluster::routing::Router;
-use phalanx_erasure::{Progress, progress, purge_now, status};
+use phalanx_erasure::{progress, purge_now, status};
 use phalanx_journal::MemoryDisk;
 use phalanx_net::NodeId;
 use serde_json::json;
@@ -359,7 +360,7 @@ pub(crate) async fn purge_all(world: &World) {
     let deadline = Instant::now() + PURGED_WITHIN;
     loop {
         let progress = Box::pin(purge_once(world)).await;
-        let is_done = |it: &Progress| it.erased == 0 && it.waiting_for.is_empty();
+        let is_done = |it: &PurgeProgress| it.erased == 0 && it.waiting_for.is_empty();
         if progress.as_ref().is_some_and(is_done) {
             return;
         }
@@ -371,7 +372,7 @@ pub(crate) async fn purge_all(world: &World) {
     }
 }
 
-async fn purge_once(world: &World) -> Option<Progress> {
+async fn purge_once(world: &World) -> Option<PurgeProgress> {
     let (leader, _) = world.led(0)?;
     let router = &world.nodes[world.place(leader)].core()?.router;
     Box::pin(purge_now(router, TIMEOUT)).await.ok()?;

@@ -9,11 +9,20 @@
 )]
 
 pub mod access;
+pub mod aggregates;
 pub mod backup;
+pub mod batches;
 pub mod cluster;
+pub mod effects;
+pub mod erasure;
 pub mod modules;
 pub mod parked;
 pub mod projections;
+pub mod sagas;
+pub mod schedules;
 pub mod sources;
 pub mod standby;
 pub mod subscriptions;
+
+/// For `#[schemars(with)]`: JSON whose fields the application defines.
+type AnyObject = serde_json::Map<String, serde_json::Value>;

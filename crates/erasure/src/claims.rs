@@ -12,6 +12,7 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::effects::claims::{Claim, ClaimCommand};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Answer, Failure};
+use phalanx_answers::erasure::ReleaseBatch;
 use phalanx_cluster::routing::calls::internal;
 use phalanx_cluster::routing::{Router, command_request};
 use tokio::time::Instant;
@@ -52,17 +53,6 @@ impl fmt::Display for ClaimCursor {
     }
 }
 
-/// The result of [`release_claims`]. The maps count claims by their owner's `type/id`.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct ReleaseBatch {
-    pub released: BTreeMap<String, usize>,
-    /// The claims that were not released, because their owner still has pending or parked effects.
-    pub blocked: BTreeMap<String, usize>,
-    /// The cursor at which the next batch starts, or `None` once every claim has been read.
-    pub next: Option<ClaimCursor>,
-}
-
 /// Releases the next batch of erased aggregates' claims. Stops paging after half of `within`.
 ///
 /// # Errors
@@ -96,7 +86,7 @@ pub async fn release_claims(
             return Ok(batch);
         }
         if found >= BATCH_CLAIMS || Instant::now() >= pause_at {
-            batch.next = Some(cursor);
+            batch.next_cursor = Some(cursor.to_string());
             return Ok(batch);
         }
     }

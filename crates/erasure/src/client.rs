@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::Failure;
+use phalanx_answers::erasure::{ErasureStatus, Obstacle, PurgeProgress};
 use phalanx_cluster::routing::Router;
 use phalanx_cluster::routing::calls::{Limit, Reply};
 use serde::de::DeserializeOwned;
@@ -14,7 +15,6 @@ use tokio::time::Instant;
 
 use super::completion::ANSWER_TIMEOUT;
 use super::protocol::{CONCURRENT_SHARDS, Call, Located};
-use super::{Obstacle, Progress, Status};
 
 /// Returns an aggregate's purge status, or `None` if the aggregate is not erased.
 ///
@@ -24,13 +24,13 @@ pub async fn status(
     router: &Router,
     stream: &StreamName,
     within: Duration,
-) -> Result<Option<Status>, Failure> {
+) -> Result<Option<ErasureStatus>, Failure> {
     let deadline = Instant::now() + within;
     let shard = stream.shard_in(router.layout());
     let locate = |reply| Call::Locate(stream.clone(), reply);
     let records = match router.ask(shard, locate, left(deadline)).await? {
         Located::NotErased => return Ok(None),
-        Located::Unlisted(waiting_for) => return Ok(Some(Status { waiting_for })),
+        Located::Unlisted(waiting_for) => return Ok(Some(ErasureStatus::new(waiting_for))),
         Located::Listed(records) => records,
     };
     let check = |record: Position| {
@@ -43,7 +43,7 @@ pub async fn status(
     };
     let answers = try_join_all(records.into_iter().map(check)).await?;
     let waiting_for = sorted(answers.into_iter().flatten());
-    Ok(Some(Status { waiting_for }))
+    Ok(Some(ErasureStatus::new(waiting_for)))
 }
 
 /// Starts a purge of all currently erased aggregates, and returns how many were awaiting one. The purge
@@ -57,20 +57,20 @@ pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure
     Ok(counts.into_iter().sum())
 }
 
-/// The purge progress of all shards.
+/// The purge progress of all shards, without [`views_to_rebuild`](crate::views_to_rebuild).
 ///
 /// # Errors
 /// When a shard's leader is unreachable.
-pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Failure> {
+pub async fn progress(router: &Router, within: Duration) -> Result<PurgeProgress, Failure> {
     let deadline = Instant::now() + within;
     // Shards are queried `CONCURRENT_SHARDS` at a time, and a hung member can make each group time out. So divide the
     // available time among the groups.
     let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);
     let timeout = ANSWER_TIMEOUT.min(left(deadline) / 2 / groups);
     let shards = gather(router, |reply| Call::Progress(timeout, reply), deadline).await?;
-    let mut total = Progress {
+    let mut total = PurgeProgress {
         shards: router.shards(),
-        ..Progress::default()
+        ..PurgeProgress::default()
     };
     for shard in &shards {
         total.erased += shard.erased;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
+use phalanx_answers::erasure::Obstacle;
 use phalanx_net::NodeId;
 
-use super::Obstacle;
 use super::protocol::{MemberState, MemberStateCall};
 use super::service::Service;
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use phalanx_actors::names::{Position, StreamName};
+use phalanx_answers::erasure::Obstacle;
 use phalanx_cluster::routing::calls::{Bincode, Reply, ServiceCall};
 use serde::{Deserialize, Serialize};
 
-use super::Obstacle;
 use super::leftovers::pages::{ClaimPage, HeldClaim, LogSummary, OrphanedClaim};
 
 pub(super) const CONCURRENT_SHARDS: usize = 16;
@@ -64,7 +64,7 @@ pub enum Located {
     Listed(Vec<Position>),
 }
 
-/// One shard's part of a [`Progress`](super::Progress).
+/// One shard's part of the [`progress`](super::progress).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardProgress {
     pub(super) erased: u64,

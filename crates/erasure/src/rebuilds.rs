@@ -9,12 +9,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_answers::erasure::Obstacle;
 use phalanx_cluster::routing::calls::{Replying, ServiceCall as _};
 use phalanx_cluster::routing::{LeaderService, Router};
 use phalanx_net::NodeId;
 
+use super::ViewStores;
 use super::protocol::RebuildsCall;
-use super::{Obstacle, ViewStores};
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 

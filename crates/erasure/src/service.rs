@@ -11,6 +11,7 @@ use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_answers::erasure::Obstacle;
 use phalanx_backup::Backup;
 use phalanx_base::settings::ErasureSettings;
 use phalanx_base::timeline::record_at;
@@ -31,7 +32,7 @@ use super::protocol::{Call, Located, MemberStateCall, RebuildsCall, ShardProgres
 use super::rebuilds::Rebuilds;
 use super::request::{self, RequestCommand};
 use super::schedules::{self, SCAN_LIFETIME, Scan};
-use super::{Obstacle, ViewStores, completion, memory, purger};
+use super::{ViewStores, completion, memory, purger};
 
 /// The timeout for the purge's own commands.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);

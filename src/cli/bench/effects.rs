@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use serde_json::{Value, json};
+use phalanx_answers::effects::{EffectPage, Totals};
+use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::args::Args;
@@ -152,8 +153,7 @@ impl Bench<'_> {
         };
         let began = Instant::now();
         let started = self.drive(time, transfer).await?;
-        self.wait_for_totals(|totals| totals["commands"] == 0)
-            .await?;
+        self.wait_for_totals(|totals| totals.commands == 0).await?;
         Ok([
             deposits,
             batched,
@@ -178,7 +178,7 @@ impl Bench<'_> {
 
     /// Schedules delayed deposits at a fixed rate, and waits until all their timers have fired. Returns their number.
     async fn fire_timers(&self) -> Result<u64> {
-        let before = self.wait_for_totals(|_| true).await?["timers"].as_u64();
+        let before = self.wait_for_totals(|_| true).await?.timers;
         let count = self.args.duration.as_secs().max(1) * TIMERS_PER_SECOND;
         let deposit = |n| {
             (
@@ -187,7 +187,7 @@ impl Bench<'_> {
             )
         };
         self.drive(Until::Paced(count), deposit).await?;
-        self.wait_for_totals(|totals| totals["timers"].as_u64() <= before)
+        self.wait_for_totals(|totals| totals.timers <= before)
             .await?;
         Ok(count)
     }
@@ -240,7 +240,7 @@ impl Bench<'_> {
 
     /// Polls the cluster's effect counts until they satisfy `holds` twice in a row, and returns them. One poll is
     /// not enough, because it counts the shards at different moments.
-    async fn wait_for_totals(&self, holds: impl Fn(&Value) -> bool) -> Result<Value> {
+    async fn wait_for_totals(&self, holds: impl Fn(Totals) -> bool) -> Result<Totals> {
         let target = self.targets.first().ok_or(EffectsBenchError::Stuck)?;
         let mut connection = self.connect(target).await?;
         let mut held = false;
@@ -252,12 +252,12 @@ impl Bench<'_> {
                 "",
             )
             .await?;
-            let mut page: Value = serde_json::from_slice(connection.body()).unwrap_or_default();
-            if page["paused"] != false || page["totals"]["parked"] != 0 {
-                return Err(EffectsBenchError::Stuck);
-            }
-            match (holds(&page["totals"]), held) {
-                (true, true) => return Ok(page["totals"].take()),
+            let page = serde_json::from_slice::<EffectPage>(connection.body()).ok();
+            let totals = page.filter(|it| it.paused == Some(false));
+            let totals = totals.and_then(|it| it.totals).filter(|it| it.parked == 0);
+            let totals = totals.ok_or(EffectsBenchError::Stuck)?;
+            match (holds(totals), held) {
+                (true, true) => return Ok(totals),
                 (true, false) => held = true,
                 (false, _) => {
                     held = false;

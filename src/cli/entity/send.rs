@@ -5,29 +5,29 @@
 //! Invariant: the exit code is 0 only if every listed aggregate has accepted the command, or has been erased.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{fmt, io};
 
 use clap::Args;
 use phalanx_actors::metadata::MetadataBuf;
+use phalanx_answers::aggregates::AggregatePage;
+use phalanx_answers::batches::{Batch, BatchCommand, BatchResult, BatchResults, Keys, MAX_ITEMS};
 use phalanx_base::util::Backoff;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
 use serde_json::Value;
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 
-use super::{REQUEST_TIMEOUT, encoded};
+use super::status_of;
+use crate::cli::ask::{Failure, Node, encoded};
 use crate::cli::backup::export::get_page;
-use crate::cli::client::{self, RequestError};
+use crate::cli::client::RequestError;
 use crate::cli::progress::{ProgressLine, WithoutTerminal, bar};
 use crate::cli::table::table;
-use crate::cli::{EXIT_UNUSABLE, output, refusal};
+use crate::cli::{EXIT_UNUSABLE, output};
 
 /// Exit code for rejections, and for finding no aggregate.
 const EXIT_NOT_APPLIED: u8 = 3;
-/// The most commands that a node takes in one batch.
-const MAX_BATCH: usize = 1000;
 /// How many batches in a row may end without any outcome. The pauses between them outlast a leader election.
 const MAX_FAILURES: u32 = 10;
 /// How often progress is printed without a terminal.
@@ -74,46 +74,6 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-#[derive(Deserialize)]
-struct Listing {
-    aggregates: Vec<Listed>,
-    next_cursor: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Listed {
-    aggregate_id: String,
-}
-
-#[derive(Serialize)]
-struct Batch<'a> {
-    keys: &'static str,
-    commands: Vec<Item<'a>>,
-}
-
-#[derive(Serialize)]
-struct Item<'a> {
-    aggregate_type: &'a str,
-    aggregate_id: &'a str,
-    command: &'a str,
-    body: &'a RawValue,
-    idempotency_key: &'a str,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    metadata: &'a BTreeMap<String, String>,
-}
-
-#[derive(Deserialize)]
-struct Results {
-    results: Vec<ItemResult>,
-}
-
-#[derive(Deserialize)]
-struct ItemResult {
-    status: u16,
-    body: Value,
-    replayed: bool,
-}
-
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     Accepted,
@@ -143,22 +103,20 @@ impl fmt::Display for Outcome {
     }
 }
 
-impl ItemResult {
-    /// `None` if a retry may succeed, or if the command itself is wrong, so that every aggregate would refuse it.
-    fn outcome(&self) -> Option<Outcome> {
-        let text = |name: &str| self.body[name].as_str().unwrap_or_default();
-        let has_events = !self.body["events"][0].is_null();
-        Some(match (self.status, text("code")) {
-            (200..=299, _) if self.replayed => Outcome::AcceptedEarlier,
-            (200..=299, _) if has_events => Outcome::Accepted,
-            (200..=299, _) => Outcome::WithoutEvents,
-            (_, "aggregate-erased") => Outcome::Erased,
-            (_, "command-rejected") => Outcome::Rejected(text("rejection").to_owned()),
-            (400, _) | (_, "unknown-command") => return None,
-            _ if self.body["retryable"] == true => return None,
-            (_, code) => Outcome::Failed(code.to_owned()),
-        })
-    }
+/// `None` if a retry may succeed, or if the command itself is wrong, so that every aggregate would refuse it.
+fn outcome(result: &BatchResult) -> Option<Outcome> {
+    let text = |name: &str| result.body[name].as_str().unwrap_or_default();
+    let has_events = !result.body["events"][0].is_null();
+    Some(match (result.status, text("code")) {
+        (200..=299, _) if result.replayed => Outcome::AcceptedEarlier,
+        (200..=299, _) if has_events => Outcome::Accepted,
+        (200..=299, _) => Outcome::WithoutEvents,
+        (_, "aggregate-erased") => Outcome::Erased,
+        (_, "command-rejected") => Outcome::Rejected(text("rejection").to_owned()),
+        (400, _) | (_, "unknown-command") => return None,
+        _ if result.body["retryable"] == true => return None,
+        (_, code) => Outcome::Failed(code.to_owned()),
+    })
 }
 
 /// The ids, by outcome.
@@ -215,11 +173,7 @@ impl Arguments {
     }
 
     /// Lists all ids before anything is sent, so that the run ends even if the command makes further aggregates.
-    fn list(
-        &self,
-        ids: &mut VecDeque<String>,
-        line: &mut ProgressLine,
-    ) -> Result<(), RequestError> {
+    fn list(&self, ids: &mut VecDeque<String>, line: &mut ProgressLine) -> Result<(), Failure> {
         let kind = encoded(&self.aggregate_type);
         let prefix = encoded(self.prefix.as_deref().unwrap_or_default());
         let mut next = Some(String::new());
@@ -228,11 +182,8 @@ impl Arguments {
             let path = format!(
                 "/v1/aggregates/{kind}?complete=true&prefix={prefix}&limit=1000&cursor={cursor}"
             );
-            let page = get_page(&self.url, &path).map_err(|failure| match failure {
-                crate::cli::ask::Failure::Request(error) => error,
-                other => self.invalid(io::Error::other(other)),
-            })?;
-            let page: Listing = self.parse(&page.body)?;
+            let page = get_page(&self.url, &path)?.body;
+            let page: AggregatePage = self.node().parse(page)?.value;
             ids.extend(page.aggregates.into_iter().map(|it| it.aggregate_id));
             line.show(&format!("{} aggregates found", ids.len()));
             next = page.next_cursor;
@@ -247,7 +198,7 @@ impl Arguments {
         pending: &mut VecDeque<String>,
         outcomes: &mut Outcomes,
         line: &mut ProgressLine,
-    ) -> Result<(), RequestError> {
+    ) -> Result<(), Failure> {
         let total = pending.len();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         let hint = match self.dry_run {
@@ -272,15 +223,13 @@ impl Arguments {
             match sent {
                 Ok(()) => {}
                 Err(error) if size > 1 && status_of(&error) == Some(413) => {}
-                Err(error)
-                    if refusal::is_retryable(&error) && backoff.failures() < MAX_FAILURES =>
-                {
+                Err(error) if error.is_retryable() && backoff.failures() < MAX_FAILURES => {
                     std::thread::sleep(backoff.next());
                 }
                 Err(error) => return Err(error),
             }
             // The size follows what the node gets done, so that it fits its limits on bodies, rates and time.
-            size = (2 * finished).max(size / 2).clamp(1, MAX_BATCH);
+            size = (2 * finished).max(size / 2).clamp(1, MAX_ITEMS);
         }
         Ok(())
     }
@@ -293,33 +242,19 @@ impl Arguments {
         count: usize,
         pending: &mut VecDeque<String>,
         outcomes: &mut Outcomes,
-    ) -> Result<(), RequestError> {
-        let metadata: BTreeMap<String, String> = self.metadata.iter().cloned().collect();
-        let commands = pending.iter().take(count).map(|id| Item {
-            aggregate_type: &self.aggregate_type,
-            aggregate_id: id,
-            command: &self.name,
-            body,
-            idempotency_key: &self.key,
-            metadata: &metadata,
-        });
-        let batch = Batch {
-            keys: "lasting",
-            commands: commands.collect(),
-        };
-        let batch = serde_json::to_string(&batch).map_err(|error| self.invalid(error))?;
+    ) -> Result<(), Failure> {
+        let batch = self.batch(body, pending.iter().take(count));
+        let batch = batch.map_err(|error| self.malformed(error))?;
         let path = format!("/v1/commands?dry_run={}", self.dry_run);
-        let answer = client::post(&self.url, &path, &batch, REQUEST_TIMEOUT)?;
-        let Results { results } = self.parse(&answer)?;
+        let BatchResults { results } = self.node().post(&path, batch)?.value;
         if results.len() != count {
-            return Err(self.invalid(io::Error::other(
-                "the answer has the wrong number of results",
-            )));
+            let error = serde_json::Error::custom("the answer has the wrong number of results");
+            return Err(self.malformed(error));
         }
         let ids: Vec<String> = pending.drain(..count).collect();
         let mut unfinished = None;
         for (id, result) in ids.into_iter().zip(results) {
-            match result.outcome() {
+            match outcome(&result) {
                 Some(outcome) => outcomes.entry(outcome).or_default().push(id),
                 None => {
                     pending.push_back(id);
@@ -328,23 +263,50 @@ impl Arguments {
             }
         }
         unfinished.map_or(Ok(()), |result| {
-            Err(RequestError::Status {
+            Err(Failure::Request(RequestError::Status {
                 url: self.url.clone(),
                 status: result.status.to_string(),
                 text: result.body.to_string(),
-            })
+            }))
         })
     }
 
-    fn parse<T: DeserializeOwned>(&self, answer: &[u8]) -> Result<T, RequestError> {
-        serde_json::from_slice(answer).map_err(|error| self.invalid(error))
+    /// The body of a request that sends the command to `ids`.
+    fn batch<'a>(
+        &self,
+        body: &RawValue,
+        ids: impl Iterator<Item = &'a String>,
+    ) -> serde_json::Result<String> {
+        let metadata: BTreeMap<String, String> = self.metadata.iter().cloned().collect();
+        let metadata = to_raw_value(&metadata)?;
+        let command = |id: &String| {
+            to_raw_value(&BatchCommand {
+                aggregate_type: self.aggregate_type.as_str().into(),
+                aggregate_id: id.into(),
+                command: self.name.as_str().into(),
+                body: Some(body),
+                idempotency_key: Some(self.key.clone()),
+                if_match: None,
+                occurred_at: None,
+                metadata: (!self.metadata.is_empty()).then_some(&metadata),
+            })
+        };
+        let commands: Vec<Box<RawValue>> = ids.map(command).collect::<Result<_, _>>()?;
+        serde_json::to_string(&Batch {
+            commands: Some(commands.iter().map(Box::as_ref).collect()),
+            transactions: None,
+            keys: Some(Keys::Lasting),
+        })
     }
 
-    fn invalid(&self, error: impl Into<io::Error>) -> RequestError {
-        RequestError::Io {
-            url: self.url.clone(),
-            source: error.into(),
-        }
+    /// `--json` selects only the form of the report.
+    fn node(&self) -> Node<'_> {
+        Node::new(&self.url, false)
+    }
+
+    fn malformed(&self, source: serde_json::Error) -> Failure {
+        let url = self.url.clone();
+        Failure::Malformed { url, source }
     }
 
     fn report(&self, outcomes: &Outcomes) -> String {
@@ -371,15 +333,11 @@ impl Arguments {
     }
 
     /// Prints the error and chooses the exit code.
-    fn refused(&self, error: &RequestError) -> ExitCode {
-        let shown = refusal::show(error, refusal::Subject::Node(&self.url), false);
+    fn refused(&self, error: &Failure) -> ExitCode {
+        let shown = self.node().fail(error);
         match status_of(error) {
             Some(400..=428 | 430..=499) => ExitCode::from(EXIT_UNUSABLE),
             _ => shown,
         }
     }
-}
-
-fn status_of(error: &RequestError) -> Option<u64> {
-    refusal::problem(error)?["status"].as_u64()
 }

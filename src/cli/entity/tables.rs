@@ -1,38 +1,56 @@
 //! Renders a node's responses about an aggregate as tables.
 //!
 //! States are not interpreted: each top-level field gets a line, and nested values are shown as
-//! JSON. Nothing here fails; `None` means that the response has an unexpected shape.
+//! JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use phalanx_actors::format::json_patch::Operation;
 use phalanx_actors::metadata::ATTRIBUTE_PREFIX;
 use phalanx_actors::replay::history::MAX_EVENTS_BETWEEN;
+use phalanx_answers::aggregates::{Diff, WhatIf};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::super::output;
 use super::super::table::table;
 
-/// A state, fresh or past.
-pub(crate) fn state(answer: &Value) -> Option<String> {
-    let kind = answer["aggregate_type"].as_str()?;
-    let id = answer["aggregate_id"].as_str()?;
-    let sequence = answer["sequence_number"].as_u64()?;
-    let position = answer["position"].as_str()?;
-    let node = &answer["served_by"]["node"];
+/// A state, fresh or past. The node writes this reply by hand, for speed.
+#[derive(Deserialize)]
+pub(crate) struct State {
+    aggregate_type: String,
+    aggregate_id: String,
+    sequence_number: u64,
+    position: String,
+    state: Value,
+    served_by: ServedBy,
+}
+
+#[derive(Deserialize)]
+struct ServedBy {
+    node: u64,
+}
+
+pub(crate) fn state(answer: &State) -> String {
+    let (kind, id, node) = (
+        &answer.aggregate_type,
+        &answer.aggregate_id,
+        answer.served_by.node,
+    );
+    let (sequence, position) = (answer.sequence_number, &answer.position);
     let mut text = format!(
         "{kind}/{id} at sequence number {sequence}, position {position}, from node {node}\n\n"
     );
-    let rows = fields(&answer["state"])
+    let rows = fields(&answer.state)
         .map(|(name, value)| vec![name, value])
         .collect();
     table(&mut text, &["FIELD", "VALUE"], rows);
-    Some(text)
+    text
 }
 
 /// Renders a page of an aggregate's events. `next` is the first sequence number of the next page, if there is one.
-pub(crate) fn history(page: &Value, next: Option<u64>) -> Option<String> {
-    let events = page.as_array()?;
+pub(crate) fn history(events: &[Value], next: Option<u64>) -> String {
     let mut text = String::new();
     // Show these columns only if some event has them.
     let optional = [
@@ -69,7 +87,7 @@ pub(crate) fn history(page: &Value, next: Option<u64>) -> Option<String> {
         })
         .collect();
     if rows.is_empty() {
-        return Some("no events in the requested range\n".to_owned());
+        return "no events in the requested range\n".to_owned();
     }
     let titles: Vec<&str> = columns.iter().map(|(_, title)| *title).collect();
     table(&mut text, &titles, rows);
@@ -77,35 +95,22 @@ pub(crate) fn history(page: &Value, next: Option<u64>) -> Option<String> {
         // Writing to a string cannot fail.
         writeln!(text, "\nthere is more: --from {next}").ok();
     }
-    Some(text)
+    text
 }
 
 /// The changes and events between two states.
-pub(crate) fn diff(answer: &Value) -> Option<String> {
-    let (from, to) = (&answer["from"], &answer["to"]);
-    let numbers = [from, to].map(|moment| moment["sequence_number"].as_u64());
-    let [Some(first), Some(last)] = numbers else {
-        return None;
+pub(crate) fn diff(answer: &Diff) -> String {
+    let (from, to) = (&answer.from, &answer.to);
+    let columns = [from, to].map(|it| format!("AT {}", it.sequence_number));
+    let mut text = changes(&columns, &from.state, &to.state, &answer.difference);
+    let Some(named) = answer.events.last().map(|it| it.sequence_number) else {
+        return text;
     };
-    let columns = [format!("AT {first}"), format!("AT {last}")];
-    let mut text = changes(
-        &columns,
-        &from["state"],
-        &to["state"],
-        &answer["difference"],
-    )?;
-    let events = answer["events"].as_array()?;
-    if events.is_empty() {
-        return Some(text);
-    }
     text.push('\n');
-    let rows: Vec<Vec<String>> = events
-        .iter()
-        .map(|event| vec![plain(&event["sequence_number"]), plain(&event["type"])])
+    let rows: Vec<Vec<String>> = (answer.events.iter())
+        .map(|it| vec![it.sequence_number.to_string(), it.r#type.clone()])
         .collect();
-    let named = rows
-        .last()
-        .and_then(|row| row.first()?.parse::<u64>().ok())?;
+    let last = to.sequence_number;
     // The node lists at most `MAX_EVENTS_BETWEEN` events. `named < last` alone does not show that it cut the list off,
     // because upcasters may have dropped the final events.
     let is_cut = rows.len() >= MAX_EVENTS_BETWEEN && named < last;
@@ -118,35 +123,34 @@ pub(crate) fn diff(answer: &Value) -> Option<String> {
         )
         .ok();
     }
-    Some(text)
+    text
 }
 
 /// The actual and hypothetical states.
-pub(crate) fn what_if(answer: &Value) -> Option<String> {
+pub(crate) fn what_if(answer: &WhatIf) -> String {
     let columns = ["ACTUAL".to_owned(), "HYPOTHETICAL".to_owned()];
-    let (actual, hypothetical) = (&answer["actual"], &answer["hypothetical"]);
-    changes(&columns, actual, hypothetical, &answer["difference"])
+    changes(
+        &columns,
+        &answer.actual,
+        &answer.hypothetical,
+        &answer.difference,
+    )
 }
 
 /// A table of the paths that a JSON patch changes, with old and new values.
-fn changes(columns: &[String; 2], before: &Value, after: &Value, patch: &Value) -> Option<String> {
-    let patch = patch.as_array()?;
+fn changes(columns: &[String; 2], before: &Value, after: &Value, patch: &[Operation]) -> String {
     if patch.is_empty() {
-        return Some("the states are the same\n".to_owned());
+        return "the states are the same\n".to_owned();
     }
     let mut text = String::new();
     let mut rows = Vec::new();
     for operation in patch {
-        let op = operation["op"].as_str()?;
-        let path = operation["path"].as_str()?;
-        let old = match op {
-            "add" => "-".to_owned(),
-            _ => before.pointer(path).map_or("-".to_owned(), plain),
+        let (path, old, new) = match operation {
+            Operation::Add { path, value } => (path, None, Some(value)),
+            Operation::Remove { path } => (path, before.pointer(path), None),
+            Operation::Replace { path, value } => (path, before.pointer(path), Some(value)),
         };
-        let new = match op {
-            "remove" => "-".to_owned(),
-            _ => plain(&operation["value"]),
-        };
+        let [old, new] = [old, new].map(|it| it.map_or("-".to_owned(), plain));
         let change = match (before.pointer(path), after.pointer(path)) {
             (Some(Value::Number(old)), Some(Value::Number(new))) => {
                 match (old.as_i64(), new.as_i64()) {
@@ -162,7 +166,7 @@ fn changes(columns: &[String; 2], before: &Value, after: &Value, patch: &Value) 
     }
     let [first, second] = columns;
     table(&mut text, &["PLACE", first, second, "CHANGE"], rows);
-    Some(text)
+    text
 }
 
 /// The top-level fields. A non-object state gives one unnamed value.
@@ -199,11 +203,11 @@ mod tests {
             "state": {"owner": "a\u{1b}da", "lines": [1]},
         });
         assert_eq!(
-            state(&answer).unwrap(),
+            state(&State::deserialize(answer).unwrap()),
             "account/a at sequence number 3, position 1:7, from node 2\n\n\
              FIELD  VALUE\nlines  [1]\nowner  a\\u{1b}da\n"
         );
-        assert_eq!(state(&json!([])), None);
+        assert!(State::deserialize(json!([])).is_err());
     }
 
     #[test]
@@ -211,14 +215,14 @@ mod tests {
         let event =
             |sequence: &str| json!({"sequence": sequence, "time": "T", "type": "E", "data": 1});
         assert_eq!(
-            history(&json!([event("1")]), None).unwrap(),
+            history(&[event("1")], None),
             "SEQUENCE  TIME  EVENT  DATA\n1         T     E      1\n"
         );
         let mut told = event("00000000000000000002");
         told["authid"] = json!("ada");
         told["occurredat"] = json!("O");
         assert_eq!(
-            history(&json!([event("1"), told]), Some(3)).unwrap(),
+            history(&[event("1"), told], Some(3)),
             "SEQUENCE  TIME  HAPPENED  BY   EVENT  DATA\n\
              1         T     -         -    E      1\n\
              2         T     O         ada  E      1\n\nthere is more: --from 3\n"
@@ -237,7 +241,7 @@ mod tests {
             ],
         });
         assert_eq!(
-            what_if(&answer).unwrap(),
+            what_if(&WhatIf::deserialize(answer).unwrap()),
             "PLACE   ACTUAL  HYPOTHETICAL  CHANGE\n\
              /cents  5       3             -2\n\
              /old    x       -\n\

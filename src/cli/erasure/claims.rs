@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use serde::Deserialize;
+use phalanx_answers::erasure::ReleaseBatch;
 use serde_json::json;
 
-use super::REQUEST_TIMEOUT;
-use crate::cli::client::{self, NodeUrl};
+use crate::cli::ask::{Failure, Node, Report};
+use crate::cli::client::NodeUrl;
+use crate::cli::output;
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
-use crate::cli::{output, refusal};
 
 const PATH: &str = "/v1/erasures/release-claims";
 const EXIT_BLOCKED: u8 = 3;
@@ -44,98 +44,75 @@ enum Command {
     },
 }
 
-/// The number of claims, keyed by the aggregate that holds them.
-type Counts = BTreeMap<String, u64>;
-
-#[derive(Default, Deserialize)]
-struct Batch {
-    released: Counts,
-    blocked: Counts,
-    next_cursor: Option<String>,
-}
-
 impl Claims {
     pub(crate) fn run(self) -> ExitCode {
         let Command::Release { dry_run, .. } = self.command;
-        let mut total = Batch::default();
+        let node = Node::new(&self.node.url, self.json);
+        let mut total = ReleaseBatch::default();
         let mut line = ProgressLine::new(WithoutTerminal::Nothing);
-        let failure = loop {
-            match self.ask(dry_run, total.next_cursor.as_deref()) {
-                Ok(batch) => total.append(batch),
-                Err(code) => break Some(code),
-            }
-            if total.next_cursor.is_none() {
-                break None;
-            }
-            line.show(&format!("{} so far ", total.summary(dry_run)));
-        };
+        let released = release_all(&node, dry_run, &mut total, &mut line);
         line.erase();
-        if let Some(code) = failure {
+        if let Err(failure) = released {
+            let code = node.fail(&failure);
             if !dry_run && !total.released.is_empty() {
-                let summary = total.summary(dry_run);
+                let summary = summary(&total, dry_run);
                 output::message(&format_args!(
                     "{summary} before the error; run the command again to release the rest"
                 ));
             }
             return code;
         }
-        let text = match self.json {
-            true => json!({"released": total.released, "blocked": total.blocked}).to_string(),
-            false => total.describe(dry_run),
+        let json = json!({"released": total.released, "blocked": total.blocked});
+        let report = Report::new(describe(&total, dry_run), json.to_string());
+        node.finish(Ok(report.exit_if(!total.blocked.is_empty(), EXIT_BLOCKED)))
+    }
+}
+
+/// Adds batches to `total` until every claim has been read.
+fn release_all(
+    node: &Node<'_>,
+    dry_run: bool,
+    total: &mut ReleaseBatch,
+    line: &mut ProgressLine,
+) -> Result<(), Failure> {
+    let mut cursor = String::new();
+    loop {
+        let path = format!("{PATH}?dry_run={dry_run}{cursor}");
+        let batch = node.post::<ReleaseBatch>(&path, "{}")?.value;
+        for (holder, count) in batch.released {
+            *total.released.entry(holder).or_default() += count;
+        }
+        for (holder, count) in batch.blocked {
+            *total.blocked.entry(holder).or_default() += count;
+        }
+        let Some(next) = batch.next_cursor else {
+            return Ok(());
         };
-        let written = output::result(format!("{text}\n").as_bytes());
-        match total.blocked.is_empty() {
-            true => written,
-            false => ExitCode::from(EXIT_BLOCKED),
-        }
-    }
-
-    fn ask(&self, dry_run: bool, cursor: Option<&str>) -> Result<Batch, ExitCode> {
-        let url = &self.node.url;
-        let cursor = cursor.map(|it| format!("&cursor={it}")).unwrap_or_default();
-        let target = format!("{PATH}?dry_run={dry_run}{cursor}");
-        let body = client::post(url, &target, "{}", REQUEST_TIMEOUT)
-            .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
-        serde_json::from_slice(&body).map_err(|error| {
-            output::failed(&format_args!(
-                "failed to parse the response from {url}: {error}"
-            ))
-        })
+        cursor = format!("&cursor={next}");
+        line.show(&format!("{} so far ", summary(total, dry_run)));
     }
 }
 
-impl Batch {
-    fn append(&mut self, next: Self) {
-        for (holder, count) in next.released {
-            *self.released.entry(holder).or_default() += count;
-        }
-        for (holder, count) in next.blocked {
-            *self.blocked.entry(holder).or_default() += count;
-        }
-        self.next_cursor = next.next_cursor;
-    }
-
-    fn summary(&self, dry_run: bool) -> String {
-        let verb = if dry_run { "would release" } else { "released" };
-        format!("{verb} {}", claims(self.released.values().sum()))
-    }
-
-    fn describe(&self, dry_run: bool) -> String {
-        let mut lines = vec![self.summary(dry_run)];
-        lines.extend(holders(&self.released));
-        if !self.blocked.is_empty() {
-            lines.push(
-                "these claims are blocked, because the aggregates that hold them have pending effects (check \
-                 `phalanx effects list` for parked or paused ones):"
-                    .to_owned(),
-            );
-            lines.extend(holders(&self.blocked));
-        }
-        lines.join("\n")
-    }
+fn summary(total: &ReleaseBatch, dry_run: bool) -> String {
+    let verb = if dry_run { "would release" } else { "released" };
+    format!("{verb} {}", claims(total.released.values().sum()))
 }
 
-fn holders(counts: &Counts) -> impl Iterator<Item = String> {
+fn describe(total: &ReleaseBatch, dry_run: bool) -> String {
+    let mut lines = vec![summary(total, dry_run)];
+    lines.extend(holders(&total.released));
+    if !total.blocked.is_empty() {
+        lines.push(
+            "these claims are blocked, because the aggregates that hold them have pending effects (check \
+             `phalanx effects list` for parked or paused ones):"
+                .to_owned(),
+        );
+        lines.extend(holders(&total.blocked));
+    }
+    lines.join("\n") + "\n"
+}
+
+fn holders(counts: &BTreeMap<String, u64>) -> impl Iterator<Item = String> {
     counts
         .iter()
         .map(|(holder, count)| format!("  {}: {}", output::printable(holder), claims(*count)))

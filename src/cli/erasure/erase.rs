@@ -6,11 +6,14 @@ use std::time::Duration;
 use clap::Args;
 use phalanx_actors::format::erasure::REFUSED_CODE;
 use phalanx_actors::names::StreamName;
+use phalanx_answers::erasure::{Erased, ErasureStatus};
+use phalanx_answers::sagas::Waited;
+use phalanx_answers::schedules::Scheduled;
 use phalanx_base::util::duration;
-use serde::Deserialize;
 
 use super::{Connection, EXIT_CODES, EXIT_NOT_PURGED, obstacles};
-use crate::cli::entity::{self, aggregate_path, encoded};
+use crate::cli::ask::{Failure, Node, Report, encoded};
+use crate::cli::entity::{self, aggregate_path};
 use crate::cli::output::printable;
 
 /// How long to wait for an erasure's effects, which may erase further aggregates. Waiting matters because a purge
@@ -39,93 +42,65 @@ pub(crate) struct Erase {
     connection: Connection,
 }
 
-#[derive(Deserialize)]
-struct Erased {
-    #[serde(default)]
-    settled: bool,
-    outcome: Option<Outcome>,
-}
-
-#[derive(Deserialize)]
-struct Outcome {
-    rejections: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct Scheduled {
-    schedule_id: String,
-    due: String,
-}
-
-#[derive(Deserialize)]
-struct Status {
-    waiting_for: Vec<String>,
-}
-
 impl Erase {
     pub(crate) fn run(self) -> ExitCode {
-        let (stream, connection) = (&self.stream, &self.connection);
-        let erase =
-            |query: &str| connection.post(&aggregate_path(stream, &format!("/erase?{query}")));
+        let node = self.connection.node();
+        node.finish(self.ask(&node))
+    }
+
+    fn ask(&self, node: &Node<'_>) -> Result<Report, Failure> {
+        let stream = &self.stream;
+        let path = |query: &str| aggregate_path(stream, &format!("/erase?{query}"));
         let at = self.at.clone().map(|time| ("at", time));
         let delay = (self.delay).map(|delay| ("delay", format!("{}ms", delay.as_millis())));
         if self.status {
-            let answer = connection.get(&aggregate_path(stream, "/erasure"));
-            connection.show(answer, |status: Status| status.render(stream))
+            let status = node.get::<ErasureStatus>(&aggregate_path(stream, "/erasure"))?;
+            if status.waiting_for.is_empty() {
+                return Ok(status.report(format!("{stream} is purged\n")));
+            }
+            let obstacles = obstacles(&status.waiting_for);
+            let text = format!("{stream} is erased, and not purged yet; waiting for {obstacles}\n");
+            Ok(status.report(text).exit_if(true, EXIT_NOT_PURGED))
         } else if self.dry_run {
-            let text = format!("erasing {stream} would succeed; nothing was stored");
-            connection.show(erase("dry_run=true"), |_: Erased| (text, 0))
+            let text = format!("erasing {stream} would succeed; nothing was stored\n");
+            Ok(node
+                .post::<Erased<'_>>(&path("dry_run=true"), "{}")?
+                .report(text))
         } else if let Some((name, time)) = at.or(delay) {
-            let answer = erase(&format!("{name}={}", encoded(time.trim())));
-            connection.show(answer, |scheduled: Scheduled| scheduled.render(stream))
+            let path = path(&format!("{name}={}", encoded(time.trim())));
+            let scheduled = node.post::<Scheduled>(&path, "{}")?;
+            let due = scheduled.due.map(|it| it.to_string()).unwrap_or_default();
+            Ok(scheduled.report(format!(
+                "{stream} will be erased at {due}, if its type allows it at that time; to cancel, send DELETE \
+                 /v1/scheduled/{}\n",
+                printable(&scheduled.schedule_id)
+            )))
         } else {
-            let answer = erase(&format!("wait={EFFECTS_WAIT}"));
-            connection.show(answer, |erased: Erased| erased.render(stream))
+            let erased = node.post::<Erased<'_>>(&path(&format!("wait={EFFECTS_WAIT}")), "{}")?;
+            let (text, is_refused) = describe(stream, erased.waited.as_ref());
+            Ok(erased.report(text).exit_if(is_refused, 1))
         }
     }
 }
 
-impl Erased {
-    fn render(self, stream: &StreamName) -> (String, u8) {
-        let mut text = format!(
-            "{stream} is erased; --status shows whether its data is purged, and `phalanx purge` starts a purge now"
+/// Returns the text for an erasure, and whether an aggregate has refused its cascade.
+fn describe(stream: &StreamName, waited: Option<&Waited<'_>>) -> (String, bool) {
+    let mut text = format!(
+        "{stream} is erased; --status shows whether its data is purged, and `phalanx purge` starts a purge now\n"
+    );
+    let outcome = waited.and_then(|it| it.outcome.as_ref());
+    let is_refused = outcome.is_some_and(|it| it.rejections.iter().any(|it| it == REFUSED_CODE));
+    if is_refused {
+        text.push_str(
+            "but the erasure cascaded to an aggregate that refused it and keeps its data\n",
         );
-        let rejections = self.outcome.map(|it| it.rejections).unwrap_or_default();
-        let is_refused = rejections.iter().any(|code| code == REFUSED_CODE);
-        if is_refused {
-            text.push_str(
-                "\nbut the erasure cascaded to an aggregate that refused it and keeps its data",
-            );
-        }
-        if !self.settled {
-            text.push_str(
-                "\nthe effects triggered by the erasure are still running; repeat this command to see their outcome",
-            );
-        }
-        (text, u8::from(is_refused))
     }
-}
-
-impl Scheduled {
-    fn render(self, stream: &StreamName) -> (String, u8) {
-        let (due, id) = (printable(&self.due), printable(&self.schedule_id));
-        let text = format!(
-            "{stream} will be erased at {due}, if its type allows it at that time; to cancel, send DELETE \
-             /v1/scheduled/{id}"
+    if !waited.is_some_and(|it| it.settled) {
+        text.push_str(
+            "the effects triggered by the erasure are still running; repeat this command to see their outcome\n",
         );
-        (text, 0)
     }
-}
-
-impl Status {
-    fn render(self, stream: &StreamName) -> (String, u8) {
-        if self.waiting_for.is_empty() {
-            return (format!("{stream} is purged"), 0);
-        }
-        let obstacles = obstacles(&self.waiting_for);
-        let text = format!("{stream} is erased, and not purged yet; waiting for {obstacles}");
-        (text, EXIT_NOT_PURGED)
-    }
+    (text, is_refused)
 }
 
 #[cfg(test)]
@@ -134,19 +109,23 @@ mod tests {
 
     use super::*;
 
-    fn render(reply: Value) -> (String, u8) {
-        let erased: Erased = serde_json::from_value(reply).unwrap();
-        erased.render(&StreamName::new("patient", "p-1").unwrap())
+    fn render(waited: Value) -> (String, bool) {
+        let waited = serde_json::from_value(waited).unwrap();
+        describe(&StreamName::new("patient", "p-1").unwrap(), Some(&waited))
     }
 
     #[test]
     fn a_refused_cascade_fails_and_unsettled_effects_are_named() {
-        let settled = |code: &str| json!({"settled": true, "outcome": {"rejections": [code]}});
-        let (text, code) = render(settled("erasure-refused"));
-        assert!(code == 1 && text.contains("keeps its data"), "{text}");
-        let (text, code) = render(settled("aggregate-not-found"));
-        assert!(code == 0 && text.lines().count() == 1, "{text}");
-        let (text, code) = render(json!({"settled": false}));
-        assert!(code == 0 && text.contains("still running"), "{text}");
+        let settled = |code: &str| {
+            let outcome =
+                json!({"sequence_number": 2, "events": [], "rejections": [code], "after": "0:2"});
+            json!({"settled": true, "outcome": outcome})
+        };
+        let (text, fails) = render(settled("erasure-refused"));
+        assert!(fails && text.contains("keeps its data"), "{text}");
+        let (text, fails) = render(settled("aggregate-not-found"));
+        assert!(!fails && text.lines().count() == 1, "{text}");
+        let (text, fails) = render(json!({"settled": false}));
+        assert!(!fails && text.contains("still running"), "{text}");
     }
 }

@@ -3,40 +3,20 @@
 use std::collections::HashMap;
 use std::fmt::Write as _;
 
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use phalanx_answers::projections::{DeadLetterPage, ProjectionList};
+use serde::Serialize;
 
-use super::Connection;
-use crate::cli::client::RequestError;
-use crate::cli::{output, refusal};
+use crate::cli::ask::{Failure, Node};
+use crate::cli::output;
 
 /// A node's maximum page size.
 const PAGE_LETTERS: usize = 1000;
 /// The maximum number of new dead letters to list. The rest are only counted.
 const MAX_NAMED: usize = 20;
 
-#[derive(Deserialize)]
-struct Projections {
-    node: u64,
-    projections: Vec<Projection>,
-}
-
-#[derive(Deserialize)]
-struct Projection {
-    /// The node that holds the view, which may not be the node that answered.
-    node: Option<u64>,
-    name: String,
-    dead_letters: u64,
-}
-
-#[derive(Default, Deserialize)]
-struct Page {
-    dead_letters: Vec<Letter>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
+/// An item of `new_dead_letters`, which `purge --wait --json` adds to the node's answer.
+#[derive(Debug, Serialize)]
 pub(super) struct Letter {
-    #[serde(default)]
     view: String,
     id: i64,
     aggregate_type: String,
@@ -54,41 +34,32 @@ impl Letter {
 
 /// Fetches the dead letters of all views. It does not ask every node that holds a view, because they all replay the
 /// same events.
-pub(super) fn all(connection: &Connection) -> Result<Vec<Letter>, RequestError> {
-    let listed = match get::<Projections>(connection, "/v1/projections") {
-        Ok(Some(listed)) => listed,
+pub(super) fn all(asked: &Node<'_>) -> Result<Vec<Letter>, Failure> {
+    let listed = match asked.get::<ProjectionList>("/v1/projections") {
         // It is not an error if no member has the `query` role: the cluster then has no views.
-        Err(error) if !refusal::problem(&error).is_some_and(|it| it["role"] == "query") => {
-            return Err(error);
-        }
-        Ok(None) | Err(_) => return Ok(Vec::new()),
+        Err(error) if error.problem().is_some_and(|it| it.role == "query") => return Ok(Vec::new()),
+        listed => listed?,
     };
     let mut letters = Vec::new();
-    for Projection { name, node, .. } in listed.projections.iter().filter(|it| it.dead_letters > 0)
-    {
-        let (node, mut after) = (node.unwrap_or(listed.node), Some(0));
+    for view in listed.projections.iter().filter(|it| it.dead_letters > 0) {
+        let (name, node, mut after) = (&view.name, view.node, Some(0));
         while let Some(id) = after {
             let path = format!(
                 "/v1/projections/{name}/dead-letters?node={node}&limit={PAGE_LETTERS}&after={id}"
             );
-            let page = get::<Page>(connection, &path)?
-                .unwrap_or_default()
-                .dead_letters;
+            let page = asked.get::<DeadLetterPage>(&path)?.value.dead_letters;
             after = page.get(PAGE_LETTERS - 1).map(|last| last.id);
             letters.extend(page.into_iter().map(|it| Letter {
                 view: name.clone(),
-                ..it
+                id: it.id,
+                aggregate_type: it.details.event.aggregate_type,
+                aggregate_id: it.details.event.aggregate_id,
+                sequence_number: it.details.event.sequence_number,
+                reason: it.reason,
             }));
         }
     }
     Ok(letters)
-}
-
-fn get<T: DeserializeOwned>(
-    connection: &Connection,
-    path: &str,
-) -> Result<Option<T>, RequestError> {
-    Ok(serde_json::from_slice(&connection.get(path)?).ok())
 }
 
 /// Keeps the dead letters whose view and aggregate had none in `before`, or had one at a later event.

@@ -2,18 +2,17 @@
 //!
 //! The cluster carries it out whether or not this command keeps running.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use serde::Deserialize;
+use phalanx_answers::erasure::{Obstacle, PurgeProgress, PurgeStarted};
+use serde_json::json;
 
-use super::letters::{self, Letter};
+use super::letters;
 use super::{Connection, EXIT_NOT_PURGED, aggregates, obstacles};
-use crate::cli::client::RequestError;
+use crate::cli::ask::{Answer, Failure, Node, Report};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
-use crate::cli::refusal;
 
 const PROGRESS_PATH: &str = "/v1/erasures";
 /// How often to poll the purge's progress. A poll is costly: every shard's leader asks all members and the
@@ -40,144 +39,108 @@ pub(crate) struct Purge {
     connection: Connection,
 }
 
-#[derive(Deserialize)]
-struct Started {
-    aggregates: u64,
-}
-
-#[derive(Deserialize)]
-struct Progress {
-    /// The number of erased aggregates that are waiting for the next purge.
-    erased: u64,
-    shards: u32,
-    shards_purged: u32,
-    waiting_for: Vec<String>,
-    #[serde(default)]
-    views_to_rebuild: BTreeMap<String, Vec<u64>>,
-}
-
 impl Purge {
     pub(crate) fn run(self) -> ExitCode {
-        let connection = &self.connection;
+        let node = self.connection.node();
+        node.finish(self.ask(&node))
+    }
+
+    fn ask(&self, node: &Node<'_>) -> Result<Report, Failure> {
         if self.status {
-            return connection.show(connection.get(PROGRESS_PATH), |progress: Progress| {
-                let is_purged = progress.waiting_for.is_empty() && progress.erased == 0;
-                let code = if is_purged { 0 } else { EXIT_NOT_PURGED };
-                (progress.describe("no purge is running"), code)
-            });
+            let progress = node.get::<PurgeProgress>(PROGRESS_PATH)?;
+            let is_purged = progress.waiting_for.is_empty() && progress.erased == 0;
+            let report = progress.report(describe(&progress, "no purge is running"));
+            return Ok(report.exit_if(!is_purged, EXIT_NOT_PURGED));
         }
         // Record the existing dead letters. If the views are unavailable, purge anyway, and treat
         // every dead letter found afterwards as new.
-        let before = self
-            .wait
-            .then(|| letters::all(connection).unwrap_or_default());
-        let started = connection.post("/v1/erasures/purge");
-        if started.is_err() || !self.wait {
-            return connection.show(started, |started: Started| (started.describe(), 0));
+        let before = self.wait.then(|| letters::all(node).unwrap_or_default());
+        let started = node.post::<PurgeStarted>("/v1/erasures/purge", "{}")?;
+        let Some(before) = before else {
+            return Ok(started.report(describe_start(started.aggregates)));
+        };
+        let progress = follow(node)?;
+        let text = describe(&progress, "the purge is complete");
+        let new = letters::new_among(letters::all(node)?, &before);
+        if new.is_empty() {
+            return Ok(progress.report(text));
         }
-        let mut new = Vec::new();
-        let answer = self.follow().and_then(|body| {
-            new = letters::new_among(letters::all(connection)?, &before.unwrap_or_default());
-            Ok(with_letters(body, &new))
-        });
-        connection.show(answer, |progress: Progress| {
-            let complete = progress.describe("the purge is complete");
-            match new.is_empty() {
-                true => (complete, 0),
-                false => (
-                    format!("{complete}\n{}", letters::describe(&new)),
-                    EXIT_NEW_LETTERS,
-                ),
+        let mut json = json!(progress.value);
+        json["new_dead_letters"] = json!(new);
+        let text = format!("{text}{}\n", letters::describe(&new));
+        Ok(Report::new(text, json.to_string()).exit_if(true, EXIT_NEW_LETTERS))
+    }
+}
+
+/// Polls until no purge is running, and returns the last response.
+fn follow(node: &Node<'_>) -> Result<Answer<PurgeProgress>, Failure> {
+    let mut line = ProgressLine::new(WithoutTerminal::EachChange);
+    let mut failures = 0;
+    let last = loop {
+        match node.get::<PurgeProgress>(PROGRESS_PATH) {
+            Ok(progress) if !progress.waiting_for.is_empty() => {
+                failures = 0;
+                line.show(&running(&progress));
             }
-        })
-    }
-
-    /// Polls until no purge is running, and returns the last response.
-    fn follow(&self) -> Result<Vec<u8>, RequestError> {
-        let mut line = ProgressLine::new(WithoutTerminal::EachChange);
-        let mut failures = 0;
-        let last = loop {
-            match self.connection.get(PROGRESS_PATH) {
-                Ok(body) => match serde_json::from_slice::<Progress>(&body) {
-                    Ok(progress) if !progress.waiting_for.is_empty() => {
-                        failures = 0;
-                        line.show(&progress.running());
-                    }
-                    // The caller reports an unreadable response.
-                    Ok(_) | Err(_) => break Ok(body),
-                },
-                Err(error) if failures < MAX_FAILURES && refusal::is_retryable(&error) => {
-                    failures += 1
-                }
-                Err(error) => break Err(error),
+            Err(error @ Failure::Request(_)) if failures < MAX_FAILURES && error.is_retryable() => {
+                failures += 1;
             }
-            std::thread::sleep(POLL_INTERVAL);
-        };
-        line.erase();
-        last
+            last => break last,
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    };
+    line.erase();
+    last
+}
+
+fn describe_start(count: u64) -> String {
+    let start = match count {
+        0 => "no erased aggregate was waiting for a purge".to_owned(),
+        count => format!("the purge of {} has started", aggregates(count)),
+    };
+    format!("{start}; `phalanx purge --status` shows the progress\n")
+}
+
+fn running(progress: &PurgeProgress) -> String {
+    let (purged, shards) = (progress.shards_purged, progress.shards);
+    let obstacles = obstacles(&progress.waiting_for);
+    let line =
+        format!("{purged} of {shards} shards are purged and confirmed; waiting for {obstacles}");
+    let views: Vec<&str> = progress
+        .views_to_rebuild
+        .keys()
+        .map(String::as_str)
+        .collect();
+    match views.is_empty() {
+        true => line,
+        false => format!(
+            "{line}; views to rebuild: {} (stalled? See `phalanx doctor`)",
+            views.join(", ")
+        ),
     }
 }
 
-/// Adds a `new_dead_letters` field to the JSON response, unless `letters` is empty.
-fn with_letters(body: Vec<u8>, letters: &[Letter]) -> Vec<u8> {
-    match serde_json::from_slice(&body) {
-        Ok(serde_json::Value::Object(mut answer)) if !letters.is_empty() => {
-            answer.insert("new_dead_letters".to_owned(), serde_json::json!(letters));
-            serde_json::Value::Object(answer).to_string().into_bytes()
-        }
-        _ => body,
-    }
+/// Whether the purge is waiting for a member or the backup. If so, that member or the backup may merely be
+/// unreachable, and more shards may be purged than `shards_purged` says.
+fn awaits_member_or_backup(progress: &PurgeProgress) -> bool {
+    let mut obstacles = progress.waiting_for.iter();
+    obstacles.any(|it| matches!(it, Obstacle::Backup | Obstacle::Node(_)))
 }
 
-impl Started {
-    fn describe(&self) -> String {
-        let start = match self.aggregates {
-            0 => "no erased aggregate was waiting for a purge".to_owned(),
-            count => format!("the purge of {} has started", aggregates(count)),
-        };
-        format!("{start}; `phalanx purge --status` shows the progress")
-    }
-}
-
-impl Progress {
-    fn running(&self) -> String {
-        let (purged, shards) = (self.shards_purged, self.shards);
-        let obstacles = obstacles(&self.waiting_for);
-        let line = format!(
-            "{purged} of {shards} shards are purged and confirmed; waiting for {obstacles}"
-        );
-        let views: Vec<&str> = self.views_to_rebuild.keys().map(String::as_str).collect();
-        match views.is_empty() {
-            true => line,
-            false => format!(
-                "{line}; views to rebuild: {} (stalled? See `phalanx doctor`)",
-                views.join(", ")
-            ),
-        }
-    }
-
-    /// Whether the purge is waiting for a member or the backup. If so, that member or the backup may merely be
-    /// unreachable, and more shards may be purged than `shards_purged` says.
-    fn awaits_member_or_backup(&self) -> bool {
-        let mut names = self.waiting_for.iter();
-        names.any(|name| name == "backup" || name.starts_with("node-"))
-    }
-
-    /// Describes the purge's progress. `idle` is the text to use if no purge is running.
-    fn describe(&self, idle: &str) -> String {
-        let purge = match self.waiting_for.is_empty() {
-            true => idle.to_owned(),
-            false if self.awaits_member_or_backup() => format!(
-                "{}\nmore shards may already be purged, but they cannot be confirmed while a member or the \
-                 backup is unreachable",
-                self.running()
-            ),
-            false => self.running(),
-        };
-        match self.erased {
-            0 => purge,
-            count => format!("{purge}\nleft for the next purge: {}", aggregates(count)),
-        }
+/// Describes the purge's progress. `idle` is the text to use if no purge is running.
+fn describe(progress: &PurgeProgress, idle: &str) -> String {
+    let purge = match progress.waiting_for.is_empty() {
+        true => idle.to_owned(),
+        false if awaits_member_or_backup(progress) => format!(
+            "{}\nmore shards may already be purged, but they cannot be confirmed while a member or the \
+             backup is unreachable",
+            running(progress)
+        ),
+        false => running(progress),
+    };
+    match progress.erased {
+        0 => purge + "\n",
+        count => format!("{purge}\nleft for the next purge: {}\n", aggregates(count)),
     }
 }
 
@@ -187,10 +150,10 @@ mod tests {
 
     #[test]
     fn the_progress_names_the_views_to_rebuild() {
-        let answer = r#"{"erased":0,"shards":2,"shards_purged":1,"waiting_for":["node-1"],
+        let answer = r#"{"erased":0,"due":0,"blocked":0,"shards":2,"shards_purged":1,"waiting_for":["node-1"],
             "views_to_rebuild":{"owners":[1],"totals":[1]}}"#;
         assert_eq!(
-            serde_json::from_str::<Progress>(answer).unwrap().running(),
+            running(&serde_json::from_str(answer).unwrap()),
             "1 of 2 shards are purged and confirmed; waiting for node-1; views to rebuild: owners, totals \
              (stalled? See `phalanx doctor`)"
         );
@@ -198,37 +161,39 @@ mod tests {
 
     #[test]
     fn the_status_says_when_its_count_may_be_too_low() {
-        for (obstacle, is_uncertain) in [("node-3", true), ("backup", true), ("effects", false)] {
-            let progress = Progress {
+        for (obstacle, is_uncertain) in [
+            (Obstacle::Node(3), true),
+            (Obstacle::Backup, true),
+            (Obstacle::Effects, false),
+        ] {
+            let progress = PurgeProgress {
                 erased: 0,
                 shards: 8,
                 shards_purged: 0,
-                waiting_for: vec![obstacle.to_owned()],
-                views_to_rebuild: BTreeMap::new(),
+                waiting_for: vec![obstacle],
+                ..PurgeProgress::default()
             };
-            let text = progress.describe("");
+            let text = describe(&progress, "");
             assert_eq!(text.contains("already be purged"), is_uncertain, "{text}");
         }
     }
 
     #[test]
     fn the_progress_says_what_an_operator_must_do() {
-        let progress = Progress {
+        let progress = PurgeProgress {
             erased: 1,
             shards: 8,
             shards_purged: 3,
-            waiting_for: ["effects", "node-2", "timeline-0"]
-                .map(str::to_owned)
-                .into(),
-            views_to_rebuild: BTreeMap::new(),
+            waiting_for: vec![Obstacle::Effects, Obstacle::Node(2), Obstacle::Timeline(0)],
+            ..PurgeProgress::default()
         };
         assert_eq!(
-            progress.describe(""),
+            describe(&progress, ""),
             "3 of 8 shards are purged and confirmed; waiting for effects (check `phalanx effects list` for \
              parked or paused ones), node-2, \
              timeline-0 (another cluster's backup: delete that folder only if that cluster is gone for good)\n\
              more shards may already be purged, but they cannot be confirmed while a member or the backup is unreachable\n\
-             left for the next purge: 1 aggregate"
+             left for the next purge: 1 aggregate\n"
         );
     }
 }

@@ -7,10 +7,11 @@ use harness::wait;
 use phalanx_actors::hidden::SCHEDULE_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Precondition};
+use phalanx_answers::erasure::Obstacle::{self, Effects, Purge};
+use phalanx_answers::erasure::PurgeProgress;
 use phalanx_cluster::effects::schedule::{ScheduledCommand, When};
 use phalanx_cluster::routing::Router;
 use phalanx_domain::{Account, Customer, Transfer};
-use phalanx_erasure::Obstacle::{Effects, Purge};
 use phalanx_erasure::protocol::{Call, Located};
 use phalanx_erasure::*;
 use serde_json::json;
@@ -135,13 +136,14 @@ fn a_request_outlasts_a_restart_and_leaves_later_erasures_to_the_next_purge() {
     wait_until_purged(&node, &unblocked);
     assert_eq!(waiting_for(&node, &customer), Some(vec![Effects]));
     let progress = node.block_on(Box::pin(progress(&router(&node), SOON)));
-    let expected = Progress {
+    let expected = PurgeProgress {
         erased: 1,
         due: 0,
         blocked: 1,
         shards: SHARDS,
         shards_purged: 1,
         waiting_for: vec![Effects],
+        ..PurgeProgress::default()
     };
     assert_eq!(progress.unwrap(), expected);
     drop(node);

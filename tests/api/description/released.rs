@@ -161,7 +161,7 @@ fn the_document_keeps_every_released_operation_and_schema() {
     // A batch may hold `transactions` instead, so a request needs less than before.
     breaks.retain(|it| {
         !(it.starts_with("/paths//v1/commands/")
-            && it.ends_with(r#"/required: ["commands"] became []"#))
+            && it.ends_with(r#"/required: ["commands"] became null"#))
     });
     assert!(breaks.is_empty(), "{breaks:#?}");
 }

@@ -28,6 +28,7 @@ use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{CallSetupError, TypeRegistry};
+use phalanx_answers::effects::CallStatus;
 use phalanx_base::settings::{CallSettings, Settings};
 use phalanx_base::util::Backoff;
 use tokio::sync::oneshot;
@@ -37,7 +38,6 @@ use tokio::time::Instant;
 use self::holds::{Holds, Scope};
 use self::outcomes::Outcomes;
 use self::provider::{Claim, Provider, Slot};
-use self::status::CallStatus;
 use super::delivery::ATTEMPT_TIMEOUT;
 use super::undeliverable::Undeliverable;
 

@@ -10,6 +10,7 @@ use phalanx_actors::hidden;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_answers::sagas::{SagaStatus, StepState};
 use serde::{Deserialize, Serialize};
 
 use super::client::{Call, EffectsClient, unreadable};
@@ -55,17 +56,6 @@ struct Sent {
     is_open: bool,
 }
 
-/// The state of a command that a saga sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum StepState {
-    Pending,
-    Parked,
-    Done,
-    Rejected,
-    Discarded,
-}
-
 /// One command of a saga.
 #[derive(Debug)]
 pub struct SagaStep {
@@ -94,21 +84,18 @@ pub struct Saga {
 }
 
 impl Saga {
-    pub const STATUSES: [&'static str; 5] = ["running", "parked", "rejected", "done", "unknown"];
-
-    /// One of [`Self::STATUSES`].
-    pub fn status(&self) -> &'static str {
+    pub fn status(&self) -> SagaStatus {
         let has = |state| self.steps.iter().any(|step| step.state == state);
         if has(StepState::Parked) {
-            "parked"
+            SagaStatus::Parked
         } else if has(StepState::Pending) {
-            "running"
+            SagaStatus::Running
         } else if !self.rejections().is_empty() {
-            "rejected"
+            SagaStatus::Rejected
         } else if self.is_cut {
-            "unknown"
+            SagaStatus::Unknown
         } else {
-            "done"
+            SagaStatus::Done
         }
     }
 

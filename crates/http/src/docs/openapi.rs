@@ -5,7 +5,6 @@
 //! because a node forwards the requests that it cannot serve.
 
 mod operations;
-mod resources;
 mod schemas;
 mod variants;
 mod views;
@@ -39,7 +38,6 @@ pub(crate) fn document(
     // Add the built-in schemas first, so that on a name clash the application's schema gets the suffix.
     let mut schemas = Components::default();
     schemas::add(&mut schemas);
-    resources::add(&mut schemas);
     renderer.add_schemas(&mut schemas);
     let mut paths = json!({});
     let general = [variants::general_slots(), views::general_slots()];

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use phalanx_actors::effects::Attempt;
 use phalanx_actors::effects::calls::Returned;
 use phalanx_actors::runtime::types::CallHandler;
+use phalanx_answers::effects::{Breaker, CallStatus};
 use phalanx_base::settings::CallSettings;
 use phalanx_base::util::circuit::{Circuit, FIRST_ATTEMPT_INTERVAL};
 use phalanx_base::util::log_throttle::LogThrottle;
@@ -20,7 +21,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::runner::{RunError, Runner};
-use super::status::{Breaker, CallStatus};
 use super::waiters::Waiters;
 
 phalanx_actors::declare_metrics! {

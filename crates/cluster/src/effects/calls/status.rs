@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_answers::effects::{CallStatus, ClusterCalls};
 use phalanx_net::NodeId;
-use serde::{Deserialize, Serialize};
 
 use crate::effects::client::{Call, EffectsClient};
 use crate::routing::calls::Limit;
@@ -13,35 +13,8 @@ use crate::routing::calls::Limit;
 /// How long a status request waits for a shard that has no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The state of a circuit breaker, ordered from best to worst. Nodes exchange it and `CallStatus` as bincode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Breaker {
-    Closed,
-    /// The circuit breaker is open, but a trial call is running.
-    HalfOpen,
-    Open,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct CallStatus {
-    pub name: String,
-    pub has_handler: bool,
-    pub breaker: Breaker,
-    pub(crate) in_flight: u64,
-    pub(crate) waiting: u64,
-    pub last_error: Option<String>,
-}
-
 /// The status of the calls on one node. It is the same for every shard that the node leads.
 pub(in crate::effects) type NodeCalls = (NodeId, Vec<CallStatus>);
-
-#[derive(Debug, Serialize)]
-pub struct ClusterCalls {
-    pub calls: Vec<CallStatus>,
-    /// Whether the leader of every shard has answered.
-    pub complete: bool,
-}
 
 pub async fn of_cluster(client: EffectsClient<'_>) -> ClusterCalls {
     let limit = Limit::Each(client.within.min(LEADER_TIMEOUT));

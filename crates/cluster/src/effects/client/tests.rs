@@ -2,11 +2,11 @@
 
 use harness::golden::Golden;
 use phalanx_actors::format::codec;
+use phalanx_answers::effects::Breaker;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::effects::calls::status::Breaker;
 
 #[track_caller]
 fn pinned<T: Serialize + DeserializeOwned>(message: Value, bytes: &[u8]) {

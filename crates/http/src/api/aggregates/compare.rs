@@ -13,6 +13,7 @@ use phalanx_actors::format::json_patch::{Operation, diff as patch};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{Compared, Comparison, MAX_EVENTS_BETWEEN};
 use phalanx_actors::request::StateView;
+use phalanx_answers::aggregates::{Diff, EventBetween, Moment, WhatIf};
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::json;
@@ -119,37 +120,6 @@ fn diff_schema() -> Value {
     )
 }
 
-#[derive(Serialize)]
-struct WhatIf<'a> {
-    actual: &'a RawValue,
-    hypothetical: &'a RawValue,
-    difference: Vec<Operation>,
-}
-
-#[derive(Serialize)]
-struct Diff<'a> {
-    aggregate_type: &'a str,
-    aggregate_id: &'a str,
-    from: Moment<'a>,
-    to: Moment<'a>,
-    difference: Vec<Operation>,
-    events: Vec<Event<'a>>,
-}
-
-#[derive(Serialize)]
-struct Moment<'a> {
-    sequence_number: u64,
-    position: String,
-    state: &'a RawValue,
-}
-
-#[derive(Serialize)]
-struct Event<'a> {
-    #[serde(rename = "type")]
-    event_type: &'a str,
-    sequence_number: u64,
-}
-
 /// Answers with the actual and the hypothetical state.
 async fn what_if(
     State(app): AppState,
@@ -168,8 +138,8 @@ async fn what_if(
         return Err(sequence_mismatch(before.sequence_number).into());
     }
     let answer = WhatIf {
-        actual: &before.state,
-        hypothetical: &after.state,
+        actual: &*before.state,
+        hypothetical: &*after.state,
         difference: difference(&before, &after)?,
     };
     rendered(&app, &before, &answer)
@@ -203,15 +173,15 @@ async fn diff(
     }
     let named = events.last().map_or(from, |last| last.sequence_number);
     let answer = Diff {
-        aggregate_type: stream.aggregate_type(),
-        aggregate_id: stream.id(),
+        aggregate_type: stream.aggregate_type().to_owned(),
+        aggregate_id: stream.id().to_owned(),
         difference: difference(&before, &after)?,
         from: moment(&before),
         to: moment(&after),
         events: events
             .iter()
-            .map(|event| Event {
-                event_type: &event.event_type,
+            .map(|event| EventBetween {
+                r#type: event.event_type.to_string(),
                 sequence_number: event.sequence_number,
             })
             .collect(),
@@ -278,7 +248,7 @@ fn difference(before: &StateView, after: &StateView) -> Result<Vec<Operation>, P
     Ok(patch(&read(before)?, &read(after)?))
 }
 
-fn moment(view: &StateView) -> Moment<'_> {
+fn moment(view: &StateView) -> Moment<&RawValue> {
     Moment {
         sequence_number: view.sequence_number,
         position: view.position.to_string(),

@@ -14,10 +14,10 @@ use phalanx_actors::format::erasure::{ERASE_COMMAND, NOT_ERASABLE};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Precondition};
 use phalanx_actors::text::as_utf8;
+use phalanx_answers::erasure::{Erased, ErasureStatus, PurgeProgress, PurgeStarted, ReleaseBatch};
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_cluster::effects::outcome::Settlement;
-use phalanx_erasure::{ClaimCursor, Obstacle, Status};
-use serde::Serialize;
+use phalanx_erasure::ClaimCursor;
 use serde_json::{Map, Value, json};
 
 use super::command::{self, Command, Options};
@@ -32,10 +32,8 @@ use crate::request::query;
 use crate::response::answers::{erasure_refusal, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, Content, Reply, json, rendered};
-use crate::routes::operation::{
-    self, JSON, Response, Tag, any_object, array, integer, nullable_string, object, string,
-};
+use crate::response::{Answered, Reply, json, rendered};
+use crate::routes::operation::{self, JSON, Response, Schema, Tag, string};
 use crate::routes::{NodeRole, Permission};
 
 /// The time limit for releasing one batch of claims; shorter than the CLI's timeout.
@@ -57,14 +55,6 @@ const COMMAND_PARAMETERS: [&str; 8] = [
 /// that of a command named `Erase`.
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let is_shared = |it: &Value| COMMAND_PARAMETERS.iter().any(|name| it["name"] == *name);
-    let erased = json!({
-        "aggregate_type": string(),
-        "aggregate_id": string(),
-        "position": string(),
-        "settled": {"type": "boolean"},
-        "outcome": any_object(),
-    });
-    let erased = object(&["aggregate_type", "aggregate_id", "position"], erased);
     let erased = Response::new(200, "The aggregate is erased.")
         .header(
             "Phalanx-Position",
@@ -74,40 +64,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "Idempotent-Replay",
             "`true` if the aggregate was erased before.",
         )
-        .content(JSON, erased);
+        .content(JSON, Schema::of::<Erased<'_>>());
     let scheduled = Response::new(
         202,
         "Scheduled. The body is JSON with `schedule_id` and `due`. If the schedule for this idempotency key was \
          cancelled, `status` is `cancelled`.",
     );
-    let mut waiting_for = array(string());
-    waiting_for["description"] =
-        "What the removal of the data is still waiting for: `purge`, `effects`, `node-N`, `backup`, `timeline-T` \
-         or `standby-T`.".into();
-    let state = json!({"type": "string", "enum": ["erased", "purged"]});
-    let status = json!({"state": state, "waiting_for": waiting_for});
-    let count = |description: &str| json!({"type": "integer", "description": description});
-    let progress = json!({
-        "erased": count("Erased aggregates waiting for the next purge."),
-        "due": count("Aggregates whose purge is due but has not started."),
-        "blocked": count("Aggregates whose purge is due but is waiting for their effects to finish."),
-        "shards": integer(),
-        "shards_purged": count("Shards that have finished every purge that is due."),
-        "waiting_for": waiting_for,
-        "views_to_rebuild": {
-            "type": "object",
-            "additionalProperties": array(integer()),
-            "description": "For each view, the members that must still rebuild it. Absent if no member reports such a view.",
-        },
-    });
-    let required = [
-        "erased",
-        "due",
-        "blocked",
-        "shards",
-        "shards_purged",
-        "waiting_for",
-    ];
     vec![
         Endpoint::post("/v1/aggregates/{type}/{id}/erase", erase)
             .access(Permission::Erase, NodeRole::Gateway)
@@ -124,41 +86,25 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Erase, NodeRole::Gateway)
             .describe("readErasure", Tag::AGGREGATES, "Show whether an erased aggregate is purged")
             .details("`purged` means that no file of any member or of the backup holds its data.")
-            .reply_schema(200, "The aggregate is erased.", object(&["state", "waiting_for"], status))
+            .reply::<ErasureStatus>(200, "The aggregate is erased.")
             .problems(&[400, 404, 500, 503]),
         Endpoint::get("/v1/erasures", show_progress)
             .access(Permission::Operate, NodeRole::Any)
             .describe("readPurge", Tag::OPERATION, "Show the progress of the purge")
             .details("When `waiting_for` is empty, all purges that are due have finished.")
-            .reply_schema(200, "Counts for the whole cluster.", object(&required, progress))
+            .reply::<PurgeProgress>(200, "Counts for the whole cluster.")
             .problems(&[400, 500, 503]),
         Endpoint::post("/v1/erasures/purge", purge)
             .access(Permission::Operate, NodeRole::Any)
             .describe("startPurge", Tag::OPERATION, "Purge the erased aggregates now")
             .details("Once an aggregate is purged, its erasure cannot be undone.")
-            .reply_schema(
-                202,
-                "The purge was requested, and runs in the background.",
-                object(
-                    &["aggregates"],
-                    json!({"aggregates": count("Erased aggregates that will be purged.")}),
-                ),
-            )
+            .reply::<PurgeStarted>(202, "The purge was requested, and runs in the background.")
             .problems(&[400, 500, 503, 504, 507]),
         release_endpoint(),
     ]
 }
 
 fn release_endpoint() -> Endpoint {
-    let counts = |description: &str| json!({"type": "object", "additionalProperties": integer(), "description": description});
-    let batch = json!({
-        "released": counts("The number of unique values that were released, by the `type/id` of the aggregate that \
-            held them, or by `_purged/TYPE` once it is purged."),
-        "blocked": counts("The number of unique values that stay taken because the aggregate that holds them has \
-            pending effects."),
-        "next_cursor": nullable_string(),
-    });
-    let batch = object(&["released", "blocked", "next_cursor"], batch);
     Endpoint::post("/v1/erasures/release-claims", release_claims)
         .access(Permission::Operate, NodeRole::Any)
         .describe(
@@ -171,7 +117,7 @@ fn release_endpoint() -> Endpoint {
             operation::query("cursor", "The last reply's `next_cursor`.", string()),
             operation::query("dry_run", "Release nothing.", json!({"type": "boolean"})),
         ])
-        .reply_schema(200, "One batch is done.", batch)
+        .reply::<ReleaseBatch>(200, "One batch is done.")
         .problems(&[400, 500, 503, 504, 507])
 }
 
@@ -219,15 +165,13 @@ async fn erase(
         Some(_) if dry_run && !accepted.replayed => Some(Settlement::Settled(None)),
         Some(until) => Some(Box::pin(wait::until(&app, &accepted, until)).await),
     };
-    let mut reply = at_position(json(render_erased(&accepted)), accepted.position);
+    let body = render_erased(&accepted, settled.as_ref());
+    let mut reply = at_position(json(body), accepted.position);
     if accepted.replayed {
         let replay = HeaderValue::from_static("true");
         reply.headers_mut().insert(IDEMPOTENT_REPLAY, replay);
     }
-    Ok(match settled {
-        None => reply,
-        Some(settled) => reply.map(|body| Content(wait::added_to(&body, &settled).into())),
-    })
+    Ok(reply)
 }
 
 /// Refuses to schedule an erasure if the aggregate does not exist, or if its type never allows erasure.
@@ -262,19 +206,14 @@ async fn refuse_fields(body: Body, detail: &'static str) -> Result<(), Problem> 
     Err(Problem::new(Code::MalformedBody, detail).with("pointer", ""))
 }
 
-fn render_erased(accepted: &Accepted) -> Vec<u8> {
-    #[derive(Serialize)]
-    struct Erased<'a> {
-        aggregate_type: &'a str,
-        aggregate_id: &'a str,
-        position: String,
-    }
+fn render_erased(accepted: &Accepted, settled: Option<&Settlement>) -> Vec<u8> {
     let erased = Erased {
-        aggregate_type: accepted.stream.aggregate_type(),
-        aggregate_id: accepted.stream.id(),
+        aggregate_type: accepted.stream.aggregate_type().to_owned(),
+        aggregate_id: accepted.stream.id().to_owned(),
         position: accepted.position.to_string(),
+        waited: settled.map(wait::waited),
     };
-    // Serializing strings cannot fail.
+    // Serializing strings and numbers cannot fail.
     serde_json::to_vec(&erased).unwrap_or_default()
 }
 
@@ -293,7 +232,7 @@ pub(crate) fn scheduled_reply(
     answer: Answer,
 ) -> Bytes {
     match answer {
-        Answer::Accepted(accepted) => render_erased(&accepted).into(),
+        Answer::Accepted(accepted) => render_erased(&accepted, None).into(),
         other => {
             let path = format!("/v1/aggregates/{stream}/erase");
             let reply = problem_reply(app, erasure_refusal(other), &path, parts);
@@ -327,7 +266,7 @@ pub(crate) async fn refuse_erased(app: &App, stream: &StreamName) -> Result<(), 
 ///
 /// # Errors
 /// 404 `not-erased`; 503 when the shard's leader is unreachable.
-pub(crate) async fn status(app: &App, stream: &StreamName) -> Result<Status, Problem> {
+pub(crate) async fn status(app: &App, stream: &StreamName) -> Result<ErasureStatus, Problem> {
     let limit = app.limits.request_timeout();
     let asked = Box::pin(phalanx_erasure::status(
         &app.router,
@@ -345,12 +284,7 @@ async fn show_status(
     AggregatePath(stream): AggregatePath,
     _: NoQuery,
 ) -> Answered {
-    let status = status(&app, &stream).await?;
-    let state = match status.waiting_for.is_empty() {
-        true => "purged",
-        false => "erased",
-    };
-    rendered(&json!({"state": state, "waiting_for": names(&status.waiting_for)}))
+    rendered(&status(&app, &stream).await?)
 }
 
 /// `GET /v1/erasures`.
@@ -362,18 +296,10 @@ async fn show_progress(State(app): AppState, _: NoQuery) -> Answered {
     let progress = (progress.map_err(|_| timed_out(false, limit))?).map_err(Problem::from)?;
     let left = within.saturating_sub(began.elapsed());
     let views = phalanx_erasure::views_to_rebuild(&app.router, &progress.waiting_for, left).await;
-    let mut body = json!({
-        "erased": progress.erased,
-        "due": progress.due,
-        "blocked": progress.blocked,
-        "shards": progress.shards,
-        "shards_purged": progress.shards_purged,
-        "waiting_for": names(&progress.waiting_for),
-    });
-    if !views.is_empty() {
-        body["views_to_rebuild"] = json!(views);
-    }
-    rendered(&body)
+    rendered(&PurgeProgress {
+        views_to_rebuild: views,
+        ..progress
+    })
 }
 
 /// `POST /v1/erasures/purge`.
@@ -392,7 +318,7 @@ async fn purge(State(app): AppState, _: NoQuery, body: Body) -> Answered {
     let partly = "the purge may have begun on some shards: repeat the request";
     let count = count.map_err(|_| timed_out(true, limit).and(partly))?;
     let count = count.map_err(|failure| Problem::from(failure).and(partly))?;
-    let mut reply = rendered(&json!({ "aggregates": count }))?;
+    let mut reply = rendered(&PurgeStarted { aggregates: count })?;
     *reply.status_mut() = StatusCode::ACCEPTED;
     Ok(reply)
 }
@@ -418,14 +344,5 @@ async fn release_claims(State(app): AppState, uri: Uri, body: Body) -> Answered 
         false => problem.and("some claims may have been released: repeat the request"),
     };
     let batch = batch.map_err(|_| partly(timed_out(!dry_run, limit)))?;
-    let batch = batch.map_err(|failure| partly(Problem::from(failure)))?;
-    rendered(&json!({
-        "released": batch.released,
-        "blocked": batch.blocked,
-        "next_cursor": batch.next.as_ref().map(ClaimCursor::to_string),
-    }))
-}
-
-fn names(obstacles: &[Obstacle]) -> Vec<String> {
-    obstacles.iter().map(Obstacle::to_string).collect()
+    rendered(&batch.map_err(|failure| partly(Problem::from(failure)))?)
 }

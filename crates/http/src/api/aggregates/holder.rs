@@ -6,8 +6,9 @@ use axum::extract::State;
 use http::request;
 use phalanx_actors::format::variant;
 use phalanx_actors::runtime::unique::IdFilter;
+use phalanx_answers::aggregates::Holder;
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::api::access::holders;
 use crate::api::app::App;
@@ -17,13 +18,10 @@ use crate::response::answers::timed_out;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, object, string};
+use crate::routes::operation::Tag;
 use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let mut question = object(&["value"], json!({"value": string()}));
-    question["additionalProperties"] = false.into();
-    let holder = object(&["aggregate_id"], json!({"aggregate_id": string()}));
     vec![
         Endpoint::post("/v1/unique/{type}/{name}", answer)
             .access(Permission::Holder, NodeRole::Gateway)
@@ -38,14 +36,15 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  and is 404 `aggregate-not-found` if none of them has the value.",
             )
             .read_only()
-            .body_schema(question)
-            .reply_schema(200, "The holder.", holder)
+            .body::<Question>()
+            .reply::<Holder>(200, "The holder.")
             .problems(&[404, 409, 500, 503]),
     ]
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(inline)]
 struct Question {
     value: String,
 }
@@ -66,8 +65,8 @@ async fn answer(
         return Err(Box::new(problem.with("pointer", "")));
     };
     let is_visible = |id: &str| holders::may_find(&app, &parts, kind, id);
-    let id = find(&app, kind, &name, &value, &is_visible).await?;
-    rendered(&json!({"aggregate_id": id}))
+    let aggregate_id = find(&app, kind, &name, &value, &is_visible).await?;
+    rendered(&Holder { aggregate_id })
 }
 
 /// The id of the one visible aggregate for which the unique function `name` gives `value`.

@@ -8,9 +8,10 @@ use futures_util::future::try_join_all;
 use http::request;
 use phalanx_actors::names::{StreamName, is_valid_id};
 use phalanx_actors::request::Failure;
+use phalanx_answers::aggregates::{AggregatePage, ListedAggregate};
 use phalanx_auth::{Match, Need, Scope};
 use phalanx_cluster::listing::{self, Found, Search};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::app::App;
 use crate::api::extract::{AppState, TypePath};
@@ -19,9 +20,7 @@ use crate::request::query;
 use crate::response::answers::timed_out;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{
-    Tag, array, cursor, integer, limit, nullable_string, object, query, string,
-};
+use crate::routes::operation::{Tag, cursor, limit, query, string};
 use crate::routes::{NodeRole, Permission};
 
 const DEFAULT_LIMIT: u64 = 100;
@@ -30,9 +29,6 @@ const MAX_LIMIT: u64 = 1000;
 const CONCURRENT_SEARCHES: usize = 4;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let aggregate = json!({"aggregate_id": string(), "sequence_number": integer()});
-    let aggregate = object(&["aggregate_id", "sequence_number"], aggregate);
-    let page = json!({"aggregates": array(aggregate), "next_cursor": nullable_string()});
     let prefix = query("prefix", "Only ids with this prefix.", string());
     let complete = query(
         "complete",
@@ -52,11 +48,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  whose permissions cover only some ids gets only those.",
             )
             .parameters([prefix, limit(DEFAULT_LIMIT), cursor(), complete])
-            .reply_schema(
-                200,
-                "A page, ordered by id.",
-                object(&["aggregates", "next_cursor"], page),
-            )
+            .reply::<AggregatePage>(200, "A page, ordered by id.")
             .problems(&[400, 404, 503, 504]),
     ]
 }
@@ -104,11 +96,14 @@ async fn answer(
     found.truncate(limit);
     let last = found.last().filter(|_| has_more);
     let next_cursor = last.map(|(stream, _)| URL_SAFE_NO_PAD.encode(stream.id()));
-    let aggregates: Vec<Value> = found
-        .iter()
-        .map(|(stream, last)| json!({"aggregate_id": stream.id(), "sequence_number": last}))
-        .collect();
-    rendered(&json!({"aggregates": aggregates, "next_cursor": next_cursor}))
+    let show = |(stream, sequence_number): Found| ListedAggregate {
+        aggregate_id: stream.id().to_owned(),
+        sequence_number,
+    };
+    rendered(&AggregatePage {
+        aggregates: found.into_iter().map(show).collect(),
+        next_cursor,
+    })
 }
 
 /// Runs `search` over the ids in `ids`, and returns the aggregates found, ordered by id. Stops once it has

@@ -18,6 +18,9 @@ use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure, Origin};
 use phalanx_actors::text::as_utf8;
+use phalanx_answers::batches::{
+    Batch, BatchCommand, BatchResults, BatchTransaction, Keys, MAX_ITEMS,
+};
 use phalanx_auth::Need;
 use phalanx_base::telemetry::activity::is_observed;
 use serde::Deserialize;
@@ -43,32 +46,13 @@ use crate::response::answers::refusal;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, Reply, activity, json, render};
-use crate::routes::operation::{Tag, object, query, reference};
+use crate::routes::operation::{Tag, query};
 use crate::routes::{NodeRole, Permission};
 
-const MAX_COMMANDS: usize = 1000;
 /// The maximum number of aggregates whose commands one batch runs concurrently.
 pub(crate) const CONCURRENT_AGGREGATES: usize = 128;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let fields = json!({
-        "commands": {"type": "array", "maxItems": MAX_COMMANDS, "items": reference("BatchCommand")},
-        "transactions": {
-            "type": "array",
-            "maxItems": MAX_COMMANDS,
-            "items": reference("BatchTransaction"),
-            "description": "Named transactions, in place of `commands` and without `keys`.",
-        },
-        "keys": {
-            "type": "string",
-            "enum": ["lasting"],
-            "description": "With `lasting`, the commands' idempotency keys never expire, and a retry of a rejected \
-                command returns the same rejection.",
-        },
-    });
-    let mut batch = object(&[], fields);
-    batch["additionalProperties"] = false.into();
-    batch["examples"] = json!([{"commands": []}]);
     vec![
         Endpoint::post("/v1/commands", answer)
             .access(Permission::PerCommand, NodeRole::Gateway)
@@ -83,53 +67,15 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Decide each of `commands` on its aggregate's present state, and store nothing.",
                 json!({"type": "boolean"}),
             )])
-            .body_schema(batch)
-            .reply_schema(200, "A result for each item.", reference("BatchResults"))
+            .body::<Batch<'_>>()
+            .reply::<BatchResults>(200, "A result for each item.")
             .problems(&[503]),
     ]
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Batch<'a> {
-    #[serde(borrow, default)]
-    commands: Option<Vec<&'a RawValue>>,
-    #[serde(borrow, default)]
-    transactions: Option<Vec<&'a RawValue>>,
-    #[serde(default)]
-    keys: Option<Keys>,
-}
-
 enum Items<'a> {
-    Commands(Vec<Item<'a>>, Option<Keys>),
-    Transactions(Vec<transactions::Item<'a>>),
-}
-
-#[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
-#[serde(rename_all = "lowercase")]
-enum Keys {
-    Lasting,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Item<'a> {
-    #[serde(borrow)]
-    aggregate_type: Cow<'a, str>,
-    #[serde(borrow)]
-    aggregate_id: Cow<'a, str>,
-    #[serde(borrow)]
-    command: Cow<'a, str>,
-    #[serde(borrow, default)]
-    body: Option<&'a RawValue>,
-    #[serde(default)]
-    idempotency_key: Option<String>,
-    #[serde(default)]
-    if_match: Option<Value>,
-    #[serde(default)]
-    occurred_at: Option<String>,
-    #[serde(borrow, default)]
-    metadata: Option<&'a RawValue>,
+    Commands(Vec<BatchCommand<'a>>, Option<Keys>),
+    Transactions(Vec<BatchTransaction<'a>>),
 }
 
 struct ItemResult {
@@ -209,7 +155,11 @@ fn reply(app: &App, results: &[(usize, ItemResult)]) -> Reply {
 /// Fails if authorizing this batch item needs a claim about the caller that has not been looked up yet.
 /// `claims::decide` then looks the claim up and repeats the check. A forbidden item passes here; it is
 /// refused later, without failing the whole batch.
-fn require_decided(app: &App, parts: &request::Parts, item: &Item<'_>) -> Result<(), Box<Problem>> {
+fn require_decided(
+    app: &App,
+    parts: &request::Parts,
+    item: &BatchCommand<'_>,
+) -> Result<(), Box<Problem>> {
     let (kind, id) = (&*item.aggregate_type, &*item.aggregate_id);
     let body = item.body.map_or("{}", RawValue::get).as_bytes();
     event_data::require_item_claims(app, parts, kind, id)?;
@@ -269,8 +219,8 @@ fn parse_list<'a, T: Deserialize<'a>>(
     list: Vec<&'a RawValue>,
 ) -> Result<Vec<T>, Problem> {
     let count = list.len();
-    if count > MAX_COMMANDS {
-        let detail = format!("the batch has {count} {noun}s; at most {MAX_COMMANDS} are allowed");
+    if count > MAX_ITEMS {
+        let detail = format!("the batch has {count} {noun}s; at most {MAX_ITEMS} are allowed");
         return Err(malformed(&format!("/{noun}s"), detail));
     }
     let mut items = Vec::with_capacity(count);
@@ -286,7 +236,7 @@ fn parse_list<'a, T: Deserialize<'a>>(
 }
 
 /// The indices of the items, grouped by aggregate.
-fn by_aggregate(items: &[Item<'_>]) -> Vec<Vec<usize>> {
+fn by_aggregate(items: &[BatchCommand<'_>]) -> Vec<Vec<usize>> {
     let mut known: HashMap<(&str, &str), usize> = HashMap::with_capacity(items.len());
     let mut lanes: Vec<Vec<usize>> = Vec::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {
@@ -361,7 +311,11 @@ impl<'a> Run<'a> {
         Ok(read)
     }
 
-    async fn in_order(&self, items: &[Item<'_>], indices: Vec<usize>) -> Vec<(usize, ItemResult)> {
+    async fn in_order(
+        &self,
+        items: &[BatchCommand<'_>],
+        indices: Vec<usize>,
+    ) -> Vec<(usize, ItemResult)> {
         let mut results = Vec::with_capacity(indices.len());
         let mut failed: Option<usize> = None;
         for index in indices {
@@ -386,7 +340,7 @@ impl<'a> Run<'a> {
         results
     }
 
-    async fn run(&self, item: &Item<'_>, index: usize) -> Result<ItemResult, Box<Problem>> {
+    async fn run(&self, item: &BatchCommand<'_>, index: usize) -> Result<ItemResult, Box<Problem>> {
         let has_key = item.idempotency_key.is_some();
         let _running = self.limits.count(index, has_key).await?;
         let command = match self.prepare(item).await {
@@ -401,7 +355,7 @@ impl<'a> Run<'a> {
     }
 
     /// Makes the same checks as the single-command route, in the same order.
-    async fn prepare(&self, item: &Item<'_>) -> Result<Command, Box<Problem>> {
+    async fn prepare(&self, item: &BatchCommand<'_>) -> Result<Command, Box<Problem>> {
         let (app, parts) = (self.app, self.parts);
         let need = Need::SomeCommand(&item.aggregate_type, &item.aggregate_id, &item.command);
         access::require(app, parts, need)?;
@@ -418,7 +372,7 @@ impl<'a> Run<'a> {
         let is_unknown = command::is_unknown(app, &stream, &item.command, has_key)?;
         let own = self.item_headers(
             item.idempotency_key.as_deref(),
-            item.entity_tags().as_deref(),
+            item.if_match.as_ref().map(entity_tags).as_deref(),
             item.occurred_at.as_deref(),
             item.metadata,
         )?;
@@ -492,7 +446,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    fn refused(&self, item: &Item<'_>, problem: Problem) -> ItemResult {
+    fn refused(&self, item: &BatchCommand<'_>, problem: Problem) -> ItemResult {
         if is_observed() {
             let aggregate = format!("{}/{}", item.aggregate_type, item.aggregate_id);
             activity::refused("batch", (&aggregate, &item.command), &problem);
@@ -506,15 +460,13 @@ impl<'a> Run<'a> {
     }
 }
 
-impl Item<'_> {
-    /// `if_match` in the syntax of `If-Match`.
-    fn entity_tags(&self) -> Option<String> {
-        self.if_match.as_ref().map(|value| match value {
-            Value::String(tag) if !tag.bytes().all(|b| b.is_ascii_digit()) => tag.clone(),
-            Value::String(number) => format!("\"{number}\""),
-            Value::Number(number) => format!("\"{number}\""),
-            other => other.to_string(),
-        })
+/// `if_match` in the syntax of `If-Match`.
+fn entity_tags(if_match: &Value) -> String {
+    match if_match {
+        Value::String(tag) if !tag.bytes().all(|b| b.is_ascii_digit()) => tag.clone(),
+        Value::String(number) => format!("\"{number}\""),
+        Value::Number(number) => format!("\"{number}\""),
+        other => other.to_string(),
     }
 }
 
@@ -549,6 +501,7 @@ pub(super) fn command_reply(
     }
 }
 
+/// Writes [`BatchResults`].
 fn render_results(results: &[(usize, ItemResult)]) -> Bytes {
     let bytes: usize = results.iter().map(|(_, r)| r.body.len() + 48).sum();
     let mut out = BytesMut::with_capacity(16 + bytes);

@@ -5,12 +5,14 @@ use http::{Uri, request};
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{EffectId, InvalidEffectId, PendingEffect};
 use phalanx_actors::format::lasting::{Outcome, Refusal};
+use phalanx_answers::effects::{
+    Delivery, Effect, EffectChanged, EffectOutcome, EffectPage, EffectState, EffectsChanged,
+    NewState, OutcomeState, Totals,
+};
 use phalanx_cluster::effects::client::{Listed, Listing, Resolution, Resolved};
 use phalanx_cluster::effects::rejected::{self, Rejected};
 use phalanx_cluster::effects::shown_reason;
-use serde::Serialize;
 use serde_json::json;
-use serde_json::value::RawValue;
 
 use super::paging::{self, Paging};
 use super::{client, retried};
@@ -22,7 +24,7 @@ use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, any_object, integer, object, query, reference, string};
+use crate::routes::operation::{Tag, query};
 use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -33,7 +35,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post(path, move |app, query| set_paused(app, query, paused))
             .access(Permission::Operate, NodeRole::Any)
             .describe(id, Tag::OPERATION, summary)
-            .reply_schema(200, "Whether delivery is paused.", any_object())
+            .reply::<Delivery>(200, "Whether delivery is paused.")
             .problems(&[400, 503, 504, 507])
     };
     let parked = |path, resolution, id, summary| {
@@ -42,20 +44,15 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         })
         .access(Permission::Operate, NodeRole::Any)
         .describe(id, Tag::OPERATION, summary)
-        .reply_schema(200, "The effect's id and new state.", any_object())
+        .reply::<EffectChanged>(200, "The effect's id and new state.")
         .problems(&[400, 404, 409, 503, 504, 507])
     };
     let all_parked = |path, resolution, id, summary| {
-        let reply = json!({"count": integer(), "state": string()});
         Endpoint::post(path, move |app, query| resolve_all(app, query, resolution))
             .access(Permission::Operate, NodeRole::Any)
             .describe(id, Tag::OPERATION, summary)
             .details("Includes effects that are blocked by an earlier parked one.")
-            .reply_schema(
-                200,
-                "The number of effects changed, and their new state.",
-                object(&["count", "state"], reply),
-            )
+            .reply::<EffectsChanged>(200, "The number of effects changed, and their new state.")
             .problems(&[400, 503, 504, 507])
     };
     let mut endpoints = vec![
@@ -67,11 +64,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "List an aggregate's open effects",
             )
             .parameters(paging.clone())
-            .reply_schema(
-                200,
-                "The commands and timers that have not finished.",
-                reference("EffectPage"),
-            )
+            .reply::<EffectPage>(200, "The commands and timers that have not finished.")
             .problems(&[400, 404, 503]),
         Endpoint::get("/v1/effects", all)
             .access(Permission::OperateOnData, NodeRole::Any)
@@ -82,11 +75,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .parameters([query("state", "Only effects in this state.", states)])
             .parameters(paging)
-            .reply_schema(
-                200,
-                "The commands and timers in that state.",
-                reference("EffectPage"),
-            )
+            .reply::<EffectPage>(200, "The commands and timers in that state.")
             .problems(&[400, 503]),
         switch(
             "/v1/effects/pause",
@@ -131,50 +120,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "The effect is rejected as `given-up`, so that the aggregate that sent it can compensate. If the \
                  target has already handled the command, the sender receives that outcome instead.",
             )
-            .reply_schema(200, "Its outcome.", reference("EffectOutcome"))
+            .reply::<EffectOutcome>(200, "Its outcome.")
             .problems(&[400, 404, 409, 503, 504, 507]),
     ];
     endpoints.extend(super::rejected::endpoints());
     endpoints
-}
-
-#[derive(Serialize)]
-struct Page<'a> {
-    effects: Vec<Shown<'a>>,
-    next_cursor: Option<String>,
-    /// The cluster-wide counts of effects; absent when listing one aggregate.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    totals: Option<serde_json::Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    paused: Option<bool>,
-}
-
-#[derive(Default, Serialize)]
-struct Shown<'a> {
-    id: String,
-    state: &'static str,
-    source: String,
-    sequence_number: u64,
-    /// The aggregate that the effect is sent to. For a transaction, it is the aggregate that stores the outcome.
-    target: String,
-    /// The name of the command or call, or `transaction:NAME`.
-    command: &'a str,
-    /// `None` if the body holds an erased aggregate's data.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    body: Option<&'a RawValue>,
-    timer: Option<&'a str>,
-    due: Option<Timestamp>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cron: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    zone: Option<&'a str>,
-    time: Option<Timestamp>,
-    correlationid: &'a str,
-    reason: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rejection: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rejected_at: Option<Timestamp>,
 }
 
 /// `GET /v1/effects`.
@@ -197,8 +147,8 @@ async fn all_rejected(app: &App, cursor: Option<&str>, limit: Option<&str>) -> A
     let Paging { cursor, limit } = Paging::read(app, cursor, limit)?;
     let listed = rejected::list(client(app), cursor, limit).await;
     let (effects, next) = listed.map_err(Problem::from)?;
-    let page = Page {
-        effects: effects.iter().map(show_rejected).collect(),
+    let page = EffectPage {
+        effects: effects.into_iter().map(show_rejected).collect(),
         next_cursor: next.as_ref().map(paging::write_cursor),
         totals: None,
         paused: None,
@@ -206,15 +156,15 @@ async fn all_rejected(app: &App, cursor: Option<&str>, limit: Option<&str>) -> A
     with_totals(app, page).await
 }
 
-async fn with_totals(app: &App, page: Page<'_>) -> Answered {
+async fn with_totals(app: &App, page: EffectPage) -> Answered {
     let counts = client(app).counts().await.map_err(Problem::from)?;
-    let totals = json!({
-        "commands": counts.ready,
-        "timers": counts.timers,
-        "parked": counts.parked,
-        "rejected": counts.rejected,
-    });
-    rendered(&Page {
+    let totals = Totals {
+        commands: counts.ready,
+        timers: counts.timers,
+        parked: counts.parked,
+        rejected: counts.rejected,
+    };
+    rendered(&EffectPage {
         totals: Some(totals),
         paused: Some(counts.paused),
         ..page
@@ -242,18 +192,17 @@ async fn resolve(
 ) -> Answered {
     let id = effect_id(&id)?;
     let resolved = client(&app).resolve(id.clone(), resolution).await;
-    let state = match (resolved.map_err(Problem::from)?, resolution) {
+    let reason = match (resolved.map_err(Problem::from)?, resolution) {
         (Resolved::NotFound, _) => return Err(not_found().into()),
         (Resolved::NotParked, Resolution::Discard) => return Err(not_parked("skipped").into()),
-        (Resolved::Done, Resolution::Discard) => "discarded",
-        (_, Resolution::Retry) => "pending",
+        (Resolved::Done, Resolution::Discard) => None,
+        (_, Resolution::Retry) => retried::failure(&app, std::slice::from_ref(&id)).await,
     };
-    if resolution == Resolution::Retry
-        && let Some(reason) = retried::failure(&app, std::slice::from_ref(&id)).await
-    {
-        return rendered(&json!({"id": id.to_string(), "state": "parked", "reason": reason}));
-    }
-    rendered(&json!({"id": id.to_string(), "state": state}))
+    rendered(&EffectChanged {
+        id: id.to_string(),
+        state: new_state(resolution, reason.is_some()),
+        reason,
+    })
 }
 
 /// `POST /v1/effects/{retry|discard}`.
@@ -266,14 +215,20 @@ async fn resolve_all(State(app): AppState, _: NoQuery, resolution: Resolution) -
     let count = client(&app).resolve_all(resolution).await;
     let partly = "other effects may have changed: list the parked ones, and repeat the request";
     let count = count.map_err(|failure| Problem::from(failure).and(partly))?;
-    if let Some(reason) = retried::failure(&app, &followed).await {
-        return rendered(&json!({"count": count, "state": "parked", "reason": reason}));
+    let reason = retried::failure(&app, &followed).await;
+    rendered(&EffectsChanged {
+        count,
+        state: new_state(resolution, reason.is_some()),
+        reason,
+    })
+}
+
+fn new_state(resolution: Resolution, has_failed: bool) -> NewState {
+    match resolution {
+        Resolution::Retry if has_failed => NewState::Parked,
+        Resolution::Retry => NewState::Pending,
+        Resolution::Discard => NewState::Discarded,
     }
-    let state = match resolution {
-        Resolution::Retry => "pending",
-        Resolution::Discard => "discarded",
-    };
-    rendered(&json!({"count": count, "state": state}))
 }
 
 /// `POST /v1/effects/{id}/reject`.
@@ -288,11 +243,13 @@ async fn reject(State(app): AppState, Segments([id]): Segments<1>, _: NoQuery) -
     decided(&id, &outcome)
 }
 
-/// The answer `EffectOutcome`.
 pub(super) fn decided(id: &EffectId, outcome: &Outcome) -> Answered {
     let rejection = outcome.refusal.as_ref().map(Refusal::code);
-    let state = rejection.map_or("done", |_| "rejected");
-    rendered(&json!({"id": id.to_string(), "state": state, "rejection": rejection}))
+    rendered(&EffectOutcome {
+        id: id.to_string(),
+        state: rejection.map_or(OutcomeState::Done, |_| OutcomeState::Rejected),
+        rejection: rejection.map(str::to_owned),
+    })
 }
 
 pub(super) fn effect_id(segment: &str) -> Result<EffectId, Problem> {
@@ -317,7 +274,7 @@ async fn set_paused(State(app): AppState, _: NoQuery, paused: bool) -> Answered 
     set.map_err(|failure| {
         Problem::from(failure).and("other shards may have changed: repeat the request")
     })?;
-    rendered(&json!({ "paused": paused }))
+    rendered(&Delivery { paused })
 }
 
 async fn list(
@@ -330,9 +287,9 @@ async fn list(
     Ok(client(app).list(listing, cursor, limit).await?)
 }
 
-fn page<'a>(app: &App, listed: &'a Listed, is_operator: bool) -> Page<'a> {
+fn page(app: &App, listed: &Listed, is_operator: bool) -> EffectPage {
     let show = |effect| show(effect, shown_reason(&app.router, effect, is_operator));
-    Page {
+    EffectPage {
         effects: listed.effects.iter().map(show).collect(),
         next_cursor: listed.next.as_ref().map(paging::write_cursor),
         totals: None,
@@ -340,41 +297,41 @@ fn page<'a>(app: &App, listed: &'a Listed, is_operator: bool) -> Page<'a> {
     }
 }
 
-fn show(effect: &PendingEffect, reason: Option<String>) -> Shown<'_> {
+fn show(effect: &PendingEffect, reason: Option<String>) -> Effect {
     let delivery = &effect.delivery;
     let time = |time_us| Timestamp::from_microsecond(time_us).ok();
-    Shown {
+    Effect {
         id: effect.id.to_string(),
         state: match effect.parked {
-            Some(_) => "parked",
-            None => "pending",
+            Some(_) => EffectState::Parked,
+            None => EffectState::Pending,
         },
         source: effect.id.source.to_string(),
         sequence_number: effect.id.sequence,
         target: delivery.target.to_string(),
-        command: &delivery.command.name,
+        command: delivery.command.name.clone(),
         body: serde_json::from_str(&delivery.command.body).ok(),
-        timer: delivery.timer.as_ref().map(|timer| timer.name.as_str()),
+        timer: delivery.timer.as_ref().map(|timer| timer.name.clone()),
         due: delivery.timer.as_ref().and_then(|timer| time(timer.due_us)),
-        cron: delivery.cron().map(|it| it.expression),
-        zone: delivery.cron().map(|it| it.zone),
+        cron: delivery.cron().map(|it| it.expression.to_owned()),
+        zone: delivery.cron().map(|it| it.zone.to_owned()),
         time: time(effect.time_us),
-        correlationid: &effect.correlation_id,
+        correlationid: effect.correlation_id.clone(),
         reason,
         rejection: None,
         rejected_at: None,
     }
 }
 
-fn show_rejected(listed: &Rejected) -> Shown<'_> {
-    let (id, rejection) = (&listed.id, &listed.rejection);
+fn show_rejected(listed: Rejected) -> Effect {
+    let (id, rejection) = (listed.id, listed.rejection);
     let effect = listed.effect.as_ref().map(|effect| show(effect, None));
-    Shown {
+    Effect {
         id: id.to_string(),
-        state: "rejected",
+        state: EffectState::Rejected,
         source: id.source.to_string(),
         sequence_number: id.sequence,
-        rejection: Some(&rejection.code),
+        rejection: Some(rejection.code),
         rejected_at: Timestamp::from_microsecond(rejection.time_us).ok(),
         ..effect.unwrap_or_default()
     }

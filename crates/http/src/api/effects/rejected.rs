@@ -1,8 +1,8 @@
 //! Lets operators acknowledge and resend the effects that are listed as rejected.
 
 use axum::extract::State;
+use phalanx_answers::effects::{EffectChanged, EffectOutcome, EffectsChanged, NewState};
 use phalanx_cluster::effects::rejected::{self, NotResent};
-use serde_json::json;
 
 use super::client;
 use super::pending::{decided, effect_id};
@@ -11,25 +11,20 @@ use crate::api::extract::{AppState, NoQuery, Segments};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, any_object, integer, object, reference, string};
+use crate::routes::operation::Tag;
 use crate::routes::{NodeRole, Permission};
 
 pub(super) fn endpoints() -> [Endpoint; 3] {
-    let counted = json!({"count": integer(), "state": string()});
     [
         Endpoint::post("/v1/effects/{effect}/acknowledge", acknowledge)
             .access(Permission::Operate, NodeRole::Any)
             .describe("acknowledgeEffect", Tag::OPERATION, "Acknowledge a rejected effect")
-            .reply_schema(200, "The effect's id and new state.", any_object())
+            .reply::<EffectChanged>(200, "The effect's id and new state.")
             .problems(&[400, 404, 503, 504, 507]),
         Endpoint::post("/v1/effects/acknowledge", acknowledge_all)
             .access(Permission::Operate, NodeRole::Any)
             .describe("acknowledgeEffects", Tag::OPERATION, "Acknowledge all rejected effects")
-            .reply_schema(
-                200,
-                "The number of effects changed, and their new state.",
-                object(&["count", "state"], counted),
-            )
+            .reply::<EffectsChanged>(200, "The number of effects changed, and their new state.")
             .problems(&[400, 503, 504, 507]),
         Endpoint::post("/v1/effects/{effect}/resend", resend)
             .access(Permission::Operate, NodeRole::Any)
@@ -38,7 +33,7 @@ pub(super) fn endpoints() -> [Endpoint; 3] {
                 "Sends it under a new key, and waits for the outcome. If it is rejected again, it stays listed. After \
                  a 504, a repeat uses the same key.",
             )
-            .reply_schema(200, "Its outcome.", reference("EffectOutcome"))
+            .reply::<EffectOutcome>(200, "Its outcome.")
             .problems(&[400, 404, 409, 503, 504, 507]),
     ]
 }
@@ -49,7 +44,11 @@ async fn acknowledge(State(app): AppState, Segments([id]): Segments<1>, _: NoQue
     let count = rejected::acknowledge(client(&app), Some(id.clone())).await;
     match count.map_err(Problem::from)? {
         0 => Err(refusal(NotResent::NotListed).into()),
-        _ => rendered(&json!({"id": id.to_string(), "state": "acknowledged"})),
+        _ => rendered(&EffectChanged {
+            id: id.to_string(),
+            state: NewState::Acknowledged,
+            reason: None,
+        }),
     }
 }
 
@@ -58,7 +57,11 @@ async fn acknowledge_all(State(app): AppState, _: NoQuery) -> Answered {
     let count = rejected::acknowledge(client(&app), None).await;
     let partly = "other effects may have changed: list the rejected ones, and repeat the request";
     let count = count.map_err(|failure| Problem::from(failure).and(partly))?;
-    rendered(&json!({"count": count, "state": "acknowledged"}))
+    rendered(&EffectsChanged {
+        count,
+        state: NewState::Acknowledged,
+        reason: None,
+    })
 }
 
 /// `POST /v1/effects/{id}/resend`.

@@ -7,58 +7,32 @@ use jiff::Timestamp;
 use phalanx_actors::format::lasting::Refusal;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_answers::sagas::{SagaPage, SagaStatus, SagaSummary, Step, Steps};
 use phalanx_auth::Need;
 use phalanx_cluster::effects::shown_reason;
-use phalanx_cluster::effects::steps::{self, Saga, SagaStep, StepState};
+use phalanx_cluster::effects::steps::{self, Saga, SagaStep};
 use phalanx_cluster::listing;
-use serde::Serialize;
-use serde_json::value::RawValue;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::client;
 use crate::api::aggregates::erasure::refuse_erased;
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState};
-use crate::api::streams::scan::{self, Progress, Scan, Scope};
+use crate::api::streams::scan::{self, Scan, Scope};
 use crate::api::streams::selection::Selection;
 use crate::api::{Endpoint, access};
 use crate::request::query;
 use crate::response::answers::{not_found, not_reached, timed_out};
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{
-    Tag, any_object, array, at_least, integer, nullable_string, object, query, string,
-};
+use crate::routes::operation::{Tag, at_least, query};
 use crate::routes::{NodeRole, Permission};
 
 /// The maximum number of sagas whose steps one request follows concurrently.
 const CONCURRENT_SAGAS: usize = 8;
-/// The status if the requested event started no saga, although later events may have.
-const NO_SAGA: &str = "none";
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let status = json!({"type": "string", "enum": Saga::STATUSES});
-    let summary = json!({
-        "aggregate_type": string(),
-        "aggregate_id": string(),
-        "sequence_number": integer(),
-        "time": string(),
-        "correlationid": nullable_string(),
-        "status": status,
-        "last_event": nullable_string(),
-        "rejections": array(string()),
-    });
-    let required = [
-        "aggregate_type",
-        "aggregate_id",
-        "sequence_number",
-        "status",
-    ];
-    let page = scan::page_schema("sagas", object(&required, summary));
-    let statuses: Vec<&str> = Saga::STATUSES.into_iter().chain([NO_SAGA]).collect();
-    let shown = json!({"type": "string", "enum": statuses});
-    let saga =
-        json!({"status": shown, "complete": {"type": "boolean"}, "steps": array(step_schema())});
+    let status = json!({"type": "string", "enum": SagaStatus::STARTED});
     let from = "The sequence number of any event of the command that started the saga. Defaults to the first \
                 event. If that command triggered no other commands, `status` is `none`.";
     vec![
@@ -71,7 +45,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .parameters([query("status", "Only sagas with this status.", status)])
             .parameters(scan::parameters())
-            .reply_schema(200, "A page of sagas, most recently started first.", page)
+            .reply::<SagaPage>(200, "A page of sagas, most recently started first.")
             .problems(&[400, 409, 503, 504]),
         Endpoint::get("/v1/aggregates/{type}/{id}/saga", show)
             .access(Permission::History, NodeRole::Gateway)
@@ -81,87 +55,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  `operate` sees the steps of the aggregates whose history it may read.",
             )
             .parameters([query("from_sequence", from, at_least(1))])
-            .reply_schema(
-                200,
-                "The saga's status and steps.",
-                object(&["status", "complete", "steps"], saga),
-            )
+            .reply::<Steps>(200, "The saga's status and steps.")
             .problems(&[400, 404, 410, 503, 504]),
     ]
-}
-
-fn step_schema() -> Value {
-    let states = ["pending", "parked", "done", "rejected", "discarded"];
-    let members = json!({
-        "id": string(),
-        "state": {"type": "string", "enum": states},
-        "source": string(),
-        "sequence_number": integer(),
-        "target": string(),
-        "command": string(),
-        "body": any_object(),
-        "timer": string(),
-        "due": string(),
-        "time": nullable_string(),
-        "rejection": nullable_string(),
-        "reason": nullable_string(),
-        "target_sequence_number": {"type": ["integer", "null"]},
-        "reply_sequence_number": {"type": ["integer", "null"]},
-        "reply_rejection": nullable_string(),
-    });
-    object(&["id", "state", "source", "target", "command"], members)
-}
-
-#[derive(Serialize)]
-struct Page<'a> {
-    sagas: Vec<Summary<'a>>,
-    #[serde(flatten)]
-    progress: Progress,
-}
-
-#[derive(Serialize)]
-struct Summary<'a> {
-    aggregate_type: &'a str,
-    aggregate_id: &'a str,
-    sequence_number: u64,
-    time: Option<Timestamp>,
-    correlationid: Option<&'a str>,
-    status: &'static str,
-    last_event: Option<&'a str>,
-    rejections: Vec<&'a str>,
-}
-
-#[derive(Serialize)]
-struct Steps<'a> {
-    status: &'static str,
-    /// Whether `steps` is the full list.
-    complete: bool,
-    steps: Vec<Shown<'a>>,
-}
-
-#[derive(Serialize)]
-struct Shown<'a> {
-    id: String,
-    state: StepState,
-    source: String,
-    sequence_number: u64,
-    /// The aggregate that the step is sent to. For a transaction, it is the aggregate that stores the outcome.
-    target: String,
-    /// The name of the command or call, or `transaction:NAME`.
-    command: &'a str,
-    body: Option<&'a RawValue>,
-    /// The name of the timer that will send the command.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    timer: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    due: Option<Timestamp>,
-    time: Option<Timestamp>,
-    rejection: Option<&'a str>,
-    /// Why the step was parked or rejected.
-    reason: Option<String>,
-    target_sequence_number: Option<u64>,
-    reply_sequence_number: Option<u64>,
-    reply_rejection: Option<&'a str>,
 }
 
 /// `GET /v1/sagas`.
@@ -176,14 +72,9 @@ async fn search(State(app): AppState, head: request::Parts) -> Answered {
     ];
     let [kind, status, since, until, limit, cursor] = query::parse(head.uri.query(), names)?;
     let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
-    let (status, limit) = (
-        scan::non_blank(status.as_deref()),
-        scan::limit(limit.as_deref())?,
-    );
-    if status.is_some_and(|status| !Saga::STATUSES.contains(&status)) {
-        let detail = format!("`status` must be one of {}", Saga::STATUSES.join(", "));
-        return Err(Problem::query("status", detail).into());
-    }
+    let limit = scan::limit(limit.as_deref())?;
+    let status = scan::non_blank(status.as_deref());
+    let status = status.map(read_status).transpose()?;
     let wanted = |_: ShardId, record: &Record| scope.contains(record) && steps::begins_saga(record);
     let all = Selection::all(app.router.shards());
     let mut scan = Scan::open(&app, &all, cursor.as_deref(), &wanted).await?;
@@ -210,10 +101,16 @@ async fn search(State(app): AppState, head: request::Parts) -> Answered {
             }
         }
     }
-    rendered(&Page {
+    rendered(&SagaPage {
         sagas: found.iter().map(summarize).collect(),
         progress: scan.finish(),
     })
+}
+
+fn read_status(text: &str) -> Result<SagaStatus, Problem> {
+    let found = SagaStatus::STARTED.into_iter().find(|it| json!(it) == text);
+    let detail = "`status` must be one of running, parked, rejected, done, unknown";
+    found.ok_or_else(|| Problem::query("status", detail))
 }
 
 /// `GET /v1/aggregates/{type}/{id}/saga`.
@@ -246,7 +143,7 @@ async fn show(
     }
     rendered(&Steps {
         status: if saga.steps.is_empty() {
-            NO_SAGA
+            SagaStatus::None
         } else {
             saga.status()
         },
@@ -269,44 +166,45 @@ async fn walk(app: &App, stream: &StreamName, sequence: u64) -> Result<Saga, Pro
     Err(last.map_or_else(not_found, not_reached))
 }
 
-fn summarize((start, saga): &(Record, Saga)) -> Summary<'_> {
+fn summarize((start, saga): &(Record, Saga)) -> SagaSummary {
     let first = saga.steps.first();
-    Summary {
-        aggregate_type: start.stream.aggregate_type(),
-        aggregate_id: start.stream.id(),
+    SagaSummary {
+        aggregate_type: start.stream.aggregate_type().to_owned(),
+        aggregate_id: start.stream.id().to_owned(),
         sequence_number: start.first_sequence,
         time: Timestamp::from_microsecond(start.time_us).ok(),
-        correlationid: first.map(|step| step.effect.correlation_id.as_str()),
+        correlationid: first.map(|step| step.effect.correlation_id.clone()),
         status: saga.status(),
-        last_event: saga.last_event.as_deref(),
-        rejections: saga.rejections(),
+        last_event: saga.last_event.clone(),
+        rejections: saga.rejections().into_iter().map(str::to_owned).collect(),
     }
 }
 
 /// Renders a step. The rejection code is always included, since the source aggregate receives it. The rejection's
 /// text and the target's sequence number are included only if `shows_target` is set.
-fn show_step(step: &SagaStep, parked: Option<String>, shows_target: bool) -> Shown<'_> {
+fn show_step(step: &SagaStep, parked: Option<String>, shows_target: bool) -> Step {
     let (effect, delivery) = (&step.effect, &step.effect.delivery);
     let timer = delivery.timer.as_ref();
     let detail = match &step.refusal {
         Some(Refusal::Rejected { detail, .. }) if shows_target => Some(detail.clone()),
         _ => None,
     };
-    Shown {
+    let code = |refusal: &Refusal| refusal.code().to_owned();
+    Step {
         id: effect.id.to_string(),
         state: step.state,
         source: effect.id.source.to_string(),
         sequence_number: effect.id.sequence,
         target: delivery.target.to_string(),
-        command: &delivery.command.name,
+        command: delivery.command.name.clone(),
         body: serde_json::from_str(&delivery.command.body).ok(),
-        timer: timer.map(|it| it.name.as_str()),
+        timer: timer.map(|it| it.name.clone()),
         due: timer.and_then(|it| Timestamp::from_microsecond(it.due_us).ok()),
         time: (step.time_us).and_then(|us| Timestamp::from_microsecond(us).ok()),
-        rejection: step.refusal.as_ref().map(Refusal::code),
+        rejection: step.refusal.as_ref().map(code),
         reason: parked.or(detail),
         target_sequence_number: step.target_sequence.filter(|_| shows_target),
         reply_sequence_number: step.reply_sequence,
-        reply_rejection: step.reply_refusal.as_ref().map(Refusal::code),
+        reply_rejection: step.reply_refusal.as_ref().map(code),
     }
 }

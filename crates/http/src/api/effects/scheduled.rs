@@ -17,6 +17,7 @@ use phalanx_actors::metadata::MetadataBuf;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin};
 use phalanx_actors::text::as_utf8;
+use phalanx_answers::schedules::{self, ScheduleStatus};
 use phalanx_auth::Need;
 use phalanx_base::http_values::time;
 use phalanx_base::util::duration;
@@ -24,9 +25,7 @@ use phalanx_cluster::effects::client::{Cursor, Listing};
 use phalanx_cluster::effects::schedule::{
     Schedule, ScheduleCommand, ScheduleState, ScheduledCommand, When,
 };
-use serde::{Deserialize, Serialize};
-use serde_json::json;
-use serde_json::value::RawValue;
+use serde::Deserialize;
 
 use super::batch::{accepted, command_reply};
 use super::client;
@@ -42,7 +41,7 @@ use crate::response::answers::{refusal, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, reference};
+use crate::routes::operation::Tag;
 use crate::routes::{NodeRole, Permission};
 
 /// A hundred years.
@@ -56,11 +55,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/scheduled/{schedule_id}", show)
             .access(Permission::OperateOrOwn, NodeRole::Gateway)
             .describe("readSchedule", Tag::AGGREGATES, "Show a scheduled command")
-            .reply_schema(
-                200,
-                "The command's status, and its reply if it has run.",
-                reference("Schedule"),
-            )
+            .reply::<schedules::Schedule>(200, "The command's status, and its reply if it has run.")
             .problems(&[400, 404, 410, 503]),
         Endpoint::delete("/v1/scheduled/{schedule_id}", cancel)
             .access(Permission::OperateOrOwn, NodeRole::Gateway)
@@ -69,7 +64,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::AGGREGATES,
                 "Cancel a pending scheduled command",
             )
-            .reply_schema(200, "The command is cancelled.", reference("Schedule"))
+            .reply::<schedules::Schedule>(200, "The command is cancelled.")
             .problems(&[400, 404, 409, 410, 503, 504, 507]),
     ]
 }
@@ -165,12 +160,11 @@ pub(crate) async fn create(
             (state.due_us, state.is_cancelled)
         }
     };
-    let due = Timestamp::from_microsecond(due_us).ok();
-    let mut body = json!({"schedule_id": id, "due": due});
-    if is_cancelled {
-        body["status"] = "cancelled".into();
-    }
-    let mut reply = rendered(&body)?;
+    let mut reply = rendered(&schedules::Scheduled {
+        schedule_id: id.clone(),
+        due: Timestamp::from_microsecond(due_us).ok(),
+        status: is_cancelled.then_some(ScheduleStatus::Cancelled),
+    })?;
     *reply.status_mut() = StatusCode::ACCEPTED;
     let headers = reply.headers_mut();
     if let Ok(location) = format!("{}/v1/scheduled/{id}", app.public_url.path()).try_into() {
@@ -374,18 +368,6 @@ fn render(
     state: &ScheduleState,
     delivery: Delivery,
 ) -> Answered {
-    #[derive(Serialize)]
-    struct Shown<'a> {
-        schedule_id: &'a str,
-        status: &'static str,
-        parked: bool,
-        due: Option<Timestamp>,
-        aggregate_type: &'a str,
-        aggregate_id: &'a str,
-        command: &'a str,
-        principal: Option<&'a str>,
-        reply: Option<Box<RawValue>>,
-    }
     let scheduled = state.command.as_ref().ok_or_else(not_found)?;
     let outcome = state
         .outcome
@@ -393,10 +375,10 @@ fn render(
         .map(serde_json::from_str::<Outcome>);
     let outcome = outcome.transpose().map_err(internal)?;
     let status = match &outcome {
-        Some(outcome) if outcome.refusal.is_some() => "rejected",
-        Some(_) => "done",
-        None if state.is_cancelled => "cancelled",
-        None => "pending",
+        Some(outcome) if outcome.refusal.is_some() => ScheduleStatus::Rejected,
+        Some(_) => ScheduleStatus::Done,
+        None if state.is_cancelled => ScheduleStatus::Cancelled,
+        None => ScheduleStatus::Pending,
     };
     let reply = outcome.map(|outcome| {
         let answer = outcome.into_answer(false);
@@ -408,16 +390,17 @@ fn render(
         };
         serde_json::from_slice(&body)
     });
-    rendered(&Shown {
-        schedule_id: stream.id(),
+    rendered(&schedules::Schedule {
+        schedule_id: stream.id().to_owned(),
         status,
         parked: delivery == Delivery::Parked,
         due: Timestamp::from_microsecond(state.due_us).ok(),
-        aggregate_type: scheduled.target.aggregate_type(),
-        aggregate_id: scheduled.target.id(),
-        command: &scheduled.command,
-        principal: scheduled.principal.as_deref(),
-        reply: reply.transpose().map_err(internal)?,
+        aggregate_type: scheduled.target.aggregate_type().to_owned(),
+        aggregate_id: scheduled.target.id().to_owned(),
+        command: scheduled.command.clone(),
+        body: None,
+        principal: scheduled.principal.clone(),
+        reply: Some(reply.transpose().map_err(internal)?),
     })
 }
 

@@ -13,8 +13,8 @@ use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::FeedCursor;
+use phalanx_answers::aggregates::SearchProgress;
 use phalanx_base::http_values::time;
-use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ use crate::api::export;
 use crate::api::positions::require_resumable;
 use crate::request::query;
 use crate::response::problem::Problem;
-use crate::routes::operation::{self, array, nullable_string, object, string};
+use crate::routes::operation::{self, string};
 
 const DEFAULT_LIMIT: u64 = 50;
 const MAX_LIMIT: u64 = 1000;
@@ -54,13 +54,6 @@ pub(crate) fn parameters() -> [Value; 5] {
         operation::limit(DEFAULT_LIMIT),
         operation::cursor(),
     ]
-}
-
-/// The schema of a page whose results are in the field `name`.
-pub(crate) fn page_schema(name: &str, result: Value) -> Value {
-    let mut members = json!({"next_cursor": nullable_string(), "searched_to": nullable_string()});
-    members[name] = array(result);
-    object(&[name, "next_cursor", "searched_to"], members)
 }
 
 /// Trims a parameter. As in an HTML form, an empty value counts as absent.
@@ -122,14 +115,6 @@ fn moment_us(name: &str, value: Option<&str>) -> Result<Option<i64>, Problem> {
         Problem::query(name, detail)
     })?;
     Ok(Some(moment.as_microsecond()))
-}
-
-/// The paging fields of a response.
-#[derive(Debug, Serialize)]
-pub(crate) struct Progress {
-    next_cursor: Option<String>,
-    /// The time back to which every selected shard has been searched; `None` once the search is complete.
-    searched_to: Option<Timestamp>,
 }
 
 /// The scan for one page, newest record first.
@@ -233,7 +218,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    pub(crate) fn finish(mut self) -> Progress {
+    pub(crate) fn finish(mut self) -> SearchProgress {
         let time_us = newest(&mut self.tails).map(|tail| tail.time_us());
         let mut positions = vec![UNSELECTED.to_owned(); self.app.router.shards() as usize];
         for tail in &self.tails {
@@ -241,7 +226,7 @@ impl<'a> Scan<'a> {
                 *position = tail.position().to_string();
             }
         }
-        Progress {
+        SearchProgress {
             next_cursor: time_us.is_some().then(|| positions.join(".")),
             searched_to: time_us.and_then(|us| Timestamp::from_microsecond(us).ok()),
         }

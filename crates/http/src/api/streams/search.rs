@@ -10,13 +10,12 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::modules::RuleError;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::history::{RecordedEvent, parts};
+use phalanx_answers::aggregates::{EventPage, Unreadable};
 use phalanx_auth::Need;
-use serde::Serialize;
-use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::events::check_events;
-use super::scan::{self, Progress, Scan, Scope};
+use super::scan::{self, Scan, Scope};
 use super::selection::{self, Selection};
 use super::senders::{self, SenderFilter};
 use crate::api::aggregates::history::put_event;
@@ -28,17 +27,13 @@ use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, array, object, query, reference, string};
+use crate::routes::operation::{Tag, query, string};
 use crate::routes::{NodeRole, Permission};
 
 /// A page ends once its records total this many stored bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let mut page = scan::page_schema("events", reference("CloudEvent"));
-    let unreadable =
-        json!({"aggregate": string(), "sequence_number": {"type": "integer"}, "reason": string()});
-    page["properties"]["unreadable"] = array(object(&["aggregate", "reason"], unreadable));
     vec![
         Endpoint::get("/v1/events/search", answer)
             .access(Permission::OperateOnData, NodeRole::Events)
@@ -65,25 +60,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             ])
             .parameters(senders::parameters())
             .parameters(scan::parameters())
-            .reply_schema(200, "A page of events, newest first.", page)
+            .reply::<EventPage>(200, "A page of events, newest first.")
             .problems(&[400, 409, 503]),
     ]
-}
-
-#[derive(Serialize)]
-struct Page {
-    events: Vec<Box<RawValue>>,
-    /// Possible matches that this node cannot decode.
-    unreadable: Vec<Unreadable>,
-    #[serde(flatten)]
-    progress: Progress,
-}
-
-#[derive(Serialize)]
-struct Unreadable {
-    aggregate: String,
-    sequence_number: u64,
-    reason: String,
 }
 
 async fn answer(state: AppState, head: request::Parts) -> Answered {
@@ -164,7 +143,7 @@ async fn search(State(app): AppState, head: request::Parts) -> Answered {
             }
         }
     }
-    rendered(&Page {
+    rendered(&EventPage {
         events,
         unreadable,
         progress: scan.finish(),

@@ -1,11 +1,12 @@
-//! The generic schemas of problems, command replies and events, which are not specific to any aggregate type.
+//! The generic schemas of problems, command replies, transactions and events, which are not specific to any aggregate type.
 
+use phalanx_actors::transaction::MAX_ITEMS;
 use serde_json::{Value, json};
 
 use crate::docs::asyncapi;
 use crate::docs::schema::Components;
 use crate::response::code::Code;
-use crate::routes::operation::{any_object, at_least, reference, string};
+use crate::routes::operation::{any_object, array, at_least, object, reference, string};
 
 pub(super) fn add(components: &mut Components) {
     // Without `additionalProperties`, TypeScript generators take an object to be empty.
@@ -34,9 +35,9 @@ pub(super) fn add(components: &mut Components) {
     components.add("Problem", problem());
     components.add("Rejection", any_rejection);
     components.add("CommandReply", command_reply(&reply_event()));
-    components.add("SagaOutcome", saga_outcome());
     components.add("CloudEvent", cloud_event());
     components.add("JsonPatch", json_patch());
+    add_transactions(components);
     components.add(
         "PublicEvent",
         asyncapi::cloud_event(&string(), &any_object()),
@@ -173,28 +174,35 @@ pub(crate) fn command_reply(event: &Value) -> Value {
     })
 }
 
-fn saga_outcome() -> Value {
-    let text = json!({"type": "string"});
-    json!({
-        "type": "object",
-        "description": "The outcome of the command's effects, once they have finished. Absent for a dry run.",
-        "required": ["sequence_number", "events", "rejections", "after"],
-        "properties": {
-            "sequence_number": {"type": "integer", "description": "The aggregate's sequence number after the last of `events`."},
-            "events": {
-                "type": "array",
-                "description": "The events that the command's effects added to this aggregate.",
-                "items": {"type": "object", "required": ["type"], "properties": {"type": text}},
-            },
-            "rejections": {
-                "type": "array",
-                "description": "The rejection codes of all commands that the effects sent, without duplicates.",
-                "items": text,
-            },
-            "after": {"type": "string", "description": "The log positions after all effects have finished. Pass them as \
-             `after` in a view query to see the effects' results."},
-        },
-    })
+fn add_transactions(components: &mut Components) {
+    let item = json!({
+        "aggregate_type": string(),
+        "aggregate_id": string(),
+        "command": described(string(), "The command's name. An item without a command only checks a condition, and \
+            must have `if_match`."),
+        "body": any_object(),
+        "if_match": described(at_least(0), "The sequence number that the aggregate must have after the earlier \
+            items; 0 if the aggregate must not exist."),
+    });
+    let mut item = object(&["aggregate_type", "aggregate_id"], item);
+    item["additionalProperties"] = false.into();
+    let mut items = array(components.add("TransactionItem", item));
+    items["minItems"] = 1.into();
+    items["maxItems"] = MAX_ITEMS.into();
+    let mut list = object(&["commands"], json!({"commands": items}));
+    list["additionalProperties"] = false.into();
+    components.add("TransactionList", list);
+    let reply = json!({
+        "position": described(string(), "A log position that covers the whole transaction; treat it as opaque."),
+        "results": described(array(reference("CommandReply")), "One reply for each item or command, in order."),
+        "settled": described(json!({"type": "boolean"}), "With `wait`: whether all effects have finished."),
+    });
+    components.add("TransactionReply", object(&["position", "results"], reply));
+}
+
+fn described(mut schema: Value, description: &str) -> Value {
+    schema["description"] = description.into();
+    schema
 }
 
 /// An event in the reply to a command.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use phalanx_cluster::effects::calls::status::{self, Breaker};
+use phalanx_answers::effects::Breaker;
+use phalanx_cluster::effects::calls::status;
 use phalanx_cluster::effects::client::EffectsClient;
 use tokio::time::timeout;
 

@@ -2,7 +2,6 @@
 //!
 //! Invariant: an item is submitted only after every earlier item that shares a participant with it was accepted.
 
-use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
@@ -12,8 +11,8 @@ use http::{StatusCode, request};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::CommandRequest;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
+use phalanx_answers::batches::BatchTransaction;
 use phalanx_base::http_values::trace::TraceParent;
-use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::sync::{Semaphore, SetOnce};
 
@@ -26,21 +25,6 @@ use crate::response::answers::timed_out;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, activity};
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Item<'a> {
-    #[serde(borrow)]
-    name: Cow<'a, str>,
-    #[serde(borrow, default)]
-    body: Option<&'a RawValue>,
-    #[serde(default)]
-    idempotency_key: Option<String>,
-    #[serde(default)]
-    occurred_at: Option<String>,
-    #[serde(borrow, default)]
-    metadata: Option<&'a RawValue>,
-}
 
 /// An item whose transaction exists, and which the caller may run with some body.
 struct Admitted {
@@ -69,7 +53,7 @@ struct Schedule<'a> {
 /// 503 if the participants of an item in the first wave cannot be found at present. Nothing has run then.
 pub(super) async fn run_all(
     batch: &Run<'_>,
-    items: &[Item<'_>],
+    items: &[BatchTransaction<'_>],
 ) -> Result<Vec<(usize, ItemResult)>, Box<Problem>> {
     let schedule = Schedule {
         batch,
@@ -107,7 +91,7 @@ pub(super) async fn run_all(
 /// 429 if it allows none, and 503 if an item's participants cannot be found at present.
 async fn admit_wave(
     batch: &Run<'_>,
-    items: &[Item<'_>],
+    items: &[BatchTransaction<'_>],
     first: usize,
 ) -> Result<Vec<Result<Admitted, Box<Problem>>>, Box<Problem>> {
     let mut admissions = Vec::new();
@@ -137,7 +121,7 @@ async fn admit_wave(
 
 /// Finds an item's transaction and participants. The application's code runs only for a caller who has a permission
 /// for that transaction.
-async fn admit(batch: &Run<'_>, item: &Item<'_>) -> Result<Admitted, Box<Problem>> {
+async fn admit(batch: &Run<'_>, item: &BatchTransaction<'_>) -> Result<Admitted, Box<Problem>> {
     let app = batch.app;
     let check = |parts: &request::Parts| access::admit_transaction(app, parts, &item.name);
     let ((), parts) = Box::pin(access::claims::decide(app, batch.parts, check)).await?;
@@ -168,7 +152,7 @@ impl Schedule<'_> {
         &self,
         predecessors: BTreeSet<usize>,
         index: usize,
-        item: &Item<'_>,
+        item: &BatchTransaction<'_>,
         admitted: Result<Admitted, Box<Problem>>,
     ) -> (usize, ItemResult) {
         let batch = self.batch;
@@ -212,7 +196,7 @@ impl Schedule<'_> {
 /// Makes the same checks as the transaction's own route, in the same order, and runs it.
 async fn run(
     batch: &Run<'_>,
-    item: &Item<'_>,
+    item: &BatchTransaction<'_>,
     admitted: Result<Admitted, Box<Problem>>,
 ) -> Answered {
     let (app, key) = (batch.app, item.idempotency_key.as_deref());

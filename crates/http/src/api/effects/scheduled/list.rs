@@ -5,10 +5,9 @@ use http::request;
 use jiff::Timestamp;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::{InvalidId, is_valid_id};
+use phalanx_answers::schedules::{Schedule, SchedulePage, ScheduleStatus};
 use phalanx_auth::Need;
 use phalanx_cluster::effects::schedule::listing::{self, Filter, Scheduled};
-use serde::Serialize;
-use serde_json::value::RawValue;
 
 use crate::api::Endpoint;
 use crate::api::access;
@@ -18,7 +17,7 @@ use crate::api::extract::AppState;
 use crate::request::query;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::{Tag, query, reference, string};
+use crate::routes::operation::{Tag, query, string};
 use crate::routes::{NodeRole, Permission};
 
 pub(super) fn endpoint() -> Endpoint {
@@ -36,27 +35,8 @@ pub(super) fn endpoint() -> Endpoint {
             query("principal", "Only commands scheduled by this principal.", string()),
         ])
         .parameters(paging::parameters())
-        .reply_schema(200, "A page of schedules.", reference("SchedulePage"))
+        .reply::<SchedulePage>(200, "A page of schedules.")
         .problems(&[400, 503])
-}
-
-#[derive(Serialize)]
-struct Page<'a> {
-    schedules: Vec<Shown<'a>>,
-    next_cursor: Option<String>,
-}
-
-#[derive(Serialize)]
-struct Shown<'a> {
-    schedule_id: &'a str,
-    status: &'static str,
-    parked: bool,
-    due: Option<Timestamp>,
-    aggregate_type: &'a str,
-    aggregate_id: &'a str,
-    command: &'a str,
-    body: Option<&'a RawValue>,
-    principal: Option<&'a str>,
 }
 
 async fn list(State(app): AppState, parts: request::Parts) -> Answered {
@@ -100,7 +80,7 @@ async fn list(State(app): AppState, parts: request::Parts) -> Answered {
     }
     let listed = listing::list(client(&app), &filter, &cursor, limit).await;
     let (schedules, next) = listed.map_err(Problem::from)?;
-    let is_visible = |it: &&Scheduled| {
+    let is_visible = |it: &Scheduled| {
         let (kind, id) = (it.target.aggregate_type(), it.target.id());
         let need = match it.command.as_str() {
             ERASE_COMMAND => Need::Erase(kind, id),
@@ -108,22 +88,23 @@ async fn list(State(app): AppState, parts: request::Parts) -> Answered {
         };
         is_operator || access::may(&app, &parts, need)
     };
-    rendered(&Page {
-        schedules: schedules.iter().filter(is_visible).map(show).collect(),
+    rendered(&SchedulePage {
+        schedules: schedules.into_iter().filter(is_visible).map(show).collect(),
         next_cursor: next.as_ref().map(paging::write_cursor),
     })
 }
 
-fn show(scheduled: &Scheduled) -> Shown<'_> {
-    Shown {
-        schedule_id: scheduled.schedule.id(),
-        status: "pending",
+fn show(scheduled: Scheduled) -> Schedule {
+    Schedule {
+        schedule_id: scheduled.schedule.id().to_owned(),
+        status: ScheduleStatus::Pending,
         parked: scheduled.is_parked,
         due: Timestamp::from_microsecond(scheduled.due_us).ok(),
-        aggregate_type: scheduled.target.aggregate_type(),
-        aggregate_id: scheduled.target.id(),
-        command: &scheduled.command,
-        body: serde_json::from_str(&scheduled.body).ok(),
-        principal: scheduled.principal.as_deref(),
+        aggregate_type: scheduled.target.aggregate_type().to_owned(),
+        aggregate_id: scheduled.target.id().to_owned(),
+        command: scheduled.command,
+        body: Some(serde_json::from_str(&scheduled.body).ok()),
+        principal: scheduled.principal,
+        reply: None,
     }
 }
