@@ -8,13 +8,13 @@ use phalanx_answers::effects::{
     CallStatus, ClusterCalls, Delivery, Effect, EffectChanged, EffectOutcome, EffectPage,
     EffectsChanged, Totals,
 };
+use phalanx_answers::parked::Parked;
 use phalanx_answers::schedules::{Schedule, SchedulePage};
-use serde_json::Value;
 
 use super::ask::{Answer, Failure, Node, Report, encoded};
 use super::client::NodeUrl;
 use super::output;
-use super::parked::{Owner, Selection};
+use super::parked::{Action, Page, ParkedWork, Selection};
 use super::table::{table, variant_name};
 
 const MAX_PAGE_SIZE: u16 = 1000;
@@ -135,15 +135,9 @@ impl Command {
                 let calls = node.get::<ClusterCalls>("/v1/calls")?;
                 calls.report(render_calls(&calls))
             }
-            Self::Parked => list_parked(node)?,
-            Self::Retry(Selection { id: Some(id), .. }) => {
-                change(node, id, "retry", "is pending again")?
-            }
-            Self::Retry(_) => change_all(node, "retry", "parked effects are pending again")?,
-            Self::Skip(Selection { id: Some(id), .. }) => {
-                change(node, id, "discard", "was skipped")?
-            }
-            Self::Skip(_) => change_all(node, "discard", "parked effects are skipped")?,
+            Self::Parked => ParkedEffects(node).list()?,
+            Self::Retry(selection) => ParkedEffects(node).retry(selection)?,
+            Self::Skip(selection) => ParkedEffects(node).skip(selection)?,
             Self::Acknowledge { id: Some(id), .. } => {
                 change(node, id, "acknowledge", "is acknowledged")?
             }
@@ -170,13 +164,43 @@ impl Command {
     }
 }
 
-fn list_parked(node: &Node<'_>) -> Result<Report, Failure> {
-    let text = Owner::Effects.list(node.json, |cursor| {
+struct ParkedEffects<'a>(&'a Node<'a>);
+
+impl ParkedWork for ParkedEffects<'_> {
+    const NOUN: &'static str = "effects";
+    type Id = String;
+    type Details = Effect;
+
+    fn page(&self, cursor: Option<&str>) -> Result<Page<Effect>, Failure> {
         let cursor = parameter("cursor", cursor);
         let path = format!("/v1/effects?state=parked&limit={MAX_PAGE_SIZE}{cursor}");
-        node.get::<Value>(&path).map(|page| page.value)
-    })?;
-    Ok(Report::new(text.clone(), text.trim_end()))
+        let page = self.0.get::<EffectPage>(&path)?.value;
+        let items = page.effects.into_iter().map(|effect| Parked {
+            id: effect.id.clone(),
+            reason: effect.reason.clone().unwrap_or_default(),
+            parked_at: None,
+            details: effect,
+        });
+        Ok((items.collect(), page.next_cursor))
+    }
+
+    fn subject(effect: &Effect) -> Option<String> {
+        Some(format!("{} to {}", effect.command, effect.target))
+    }
+
+    fn resolve(&self, id: &String, action: Action) -> Result<Report, Failure> {
+        match action {
+            Action::Retry => change(self.0, id, "retry", "is pending again"),
+            Action::Skip => change(self.0, id, "discard", "was skipped"),
+        }
+    }
+
+    fn resolve_all(&self, action: Action) -> Result<Report, Failure> {
+        match action {
+            Action::Retry => change_all(self.0, "retry", "parked effects are pending again"),
+            Action::Skip => change_all(self.0, "discard", "parked effects are skipped"),
+        }
+    }
 }
 
 fn change(node: &Node<'_>, id: &str, action: &str, done: &str) -> Result<Report, Failure> {

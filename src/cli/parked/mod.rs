@@ -7,10 +7,10 @@ use std::str::FromStr;
 use clap::Args;
 use phalanx_answers::parked::Parked;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::ask::{Failure, Report};
-use super::table::{cell, or_dash, table};
+use super::table::{or_dash, table};
 
 /// The arguments of `retry` and `skip`.
 #[derive(Debug, Args)]
@@ -21,10 +21,10 @@ where
 {
     /// The id, from the first column of `parked`
     #[arg(required_unless_present = "all", value_parser = str::parse::<Id>)]
-    pub(super) id: Option<Id>,
+    id: Option<Id>,
     /// Everything that is parked, unless it is being retried
     #[arg(long, conflicts_with = "id")]
-    pub(super) all: bool,
+    all: bool,
 }
 
 /// What to do with a parked item. It is displayed as the last segment of the route.
@@ -86,6 +86,7 @@ pub(super) trait ParkedWork {
             let rows = items.iter().map(row).collect();
             table(&mut text, &["ID", "PARKED AT", "REASON"], rows);
         }
+        // An effect has `id` and `reason` among its details too, and a JSON value keeps one of each.
         Ok(Report::new(text, json!({"parked": items}).to_string()))
     }
 
@@ -101,54 +102,6 @@ pub(super) trait ParkedWork {
             Some(id) => self.resolve(id, Action::Skip),
             None => self.resolve_all(Action::Skip),
         }
-    }
-}
-
-/// Whose items are listed as untyped JSON.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Owner {
-    Effects,
-}
-
-impl Owner {
-    /// Reads every page, and renders the items as a table or as JSON. `read` gets the cursor of each later page.
-    pub(super) fn list<E>(
-        self,
-        as_json: bool,
-        read: impl Fn(Option<&str>) -> Result<Value, E>,
-    ) -> Result<String, E> {
-        let (mut items, mut cursor) = (Vec::new(), None);
-        loop {
-            let page = read(cursor.as_deref())?;
-            items.extend(page["effects"].as_array().into_iter().flatten().cloned());
-            cursor = page["next_cursor"].as_str().map(str::to_owned);
-            if cursor.is_none() {
-                break;
-            }
-        }
-        if as_json {
-            return Ok(format!("{}\n", json!({"parked": items})));
-        }
-        if items.is_empty() {
-            return Ok("no parked effects\n".to_owned());
-        }
-        let row = |it: &Value| {
-            let [id, command, target, reason] =
-                ["id", "command", "target", "reason"].map(|name| cell(&it[name]));
-            let reason = Vec::from_iter(reason.split_whitespace()).join(" ");
-            vec![
-                id,
-                "-".to_owned(),
-                format!("{command} to {target}: {reason}"),
-            ]
-        };
-        let mut text = String::new();
-        table(
-            &mut text,
-            &["ID", "PARKED AT", "REASON"],
-            items.iter().map(row).collect(),
-        );
-        Ok(text)
     }
 }
 
