@@ -31,7 +31,7 @@ impl Replay {
     /// Starts at the initial state; `None` for an unknown type.
     #[must_use]
     pub fn new(types: &TypeRegistry, aggregate_type: &str) -> Option<Self> {
-        let rules = Arc::clone(&types.erased(aggregate_type)?.rules);
+        let rules = Arc::clone(&types.dyn_type(aggregate_type)?.rules);
         Some(Self {
             folded: Replayed::new(rules.initial()),
             rules,

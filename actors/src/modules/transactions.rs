@@ -27,7 +27,7 @@ use crate::api::transaction::members::{self, InvalidTransaction};
 use crate::api::transaction::{MAX_ITEMS, Participants, stream_name};
 use crate::format::variant::Mismatch;
 use crate::runtime::types::{
-    Decide, ErasedType, Prepared, TransactionDescription, TypeRegistry, malformed,
+    Decide, DynType, Prepared, TransactionDescription, TypeRegistry, malformed,
 };
 use crate::text::as_utf8;
 
@@ -56,7 +56,7 @@ struct Participant {
     target: Target,
     /// This aggregate's index in the list of participants after duplicates are removed.
     index: usize,
-    kind: Arc<ErasedType>,
+    kind: Arc<DynType>,
     /// Whether its type has the code that decides the transaction. Only then may that engine decide its commands.
     is_own: bool,
 }
@@ -211,7 +211,7 @@ impl TransactionCode {
         let (mut distinct, mut participants) = (Participants::new(), Vec::new());
         for target in targets {
             let name = &target.r#type;
-            let Some(kind) = types.get(name).and(types.erased(name)).cloned() else {
+            let Some(kind) = types.get(name).and(types.dyn_type(name)).cloned() else {
                 let reason = format!("there is no aggregate type `{name}`");
                 return Err(self.invalid_result("participants", &reason).into());
             };

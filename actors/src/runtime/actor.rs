@@ -217,7 +217,7 @@ impl AggregateState {
     fn current_rules(&self) -> Option<Arc<dyn Decider>> {
         let types = self.shard_term.services().types()?;
         Some(Arc::clone(
-            &types.erased(self.stream.aggregate_type())?.rules,
+            &types.dyn_type(self.stream.aggregate_type())?.rules,
         ))
     }
 
@@ -476,8 +476,8 @@ impl AggregateState {
         }
         match std::mem::replace(&mut self.phase, Phase::Cold) {
             Phase::Live(live) => {
-                let (loan, returned) = live.lend(&self.stream, &self.metrics, &self.occupancy);
-                lend.grant(loan);
+                let (lent, returned) = live.lend(&self.stream, &self.metrics, &self.occupancy);
+                lend.grant(lent);
                 let (live, again) = returned.await?;
                 let ticket = live.ticket;
                 self.phase = Phase::Live(live);

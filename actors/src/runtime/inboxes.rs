@@ -376,7 +376,7 @@ impl InboxDefinition {
         sent: &InboxCommand,
     ) -> Result<(), MappingError> {
         let (kind, name) = (sent.target.aggregate_type(), &sent.command.name);
-        let known = types.get(kind).zip(types.erased(kind));
+        let known = types.get(kind).zip(types.dyn_type(kind));
         let is_taken = known.is_some_and(|(public, erased)| match self.is_typed() {
             true => public.commands.iter().any(|it| it.name == *name),
             false => erased.rules.has_command(name),

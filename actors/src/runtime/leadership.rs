@@ -104,7 +104,7 @@ impl Leadership {
         let types = services.types();
         if let Some(known) = types
             .as_ref()
-            .and_then(|it| it.erased(stream.aggregate_type()))
+            .and_then(|it| it.dyn_type(stream.aggregate_type()))
         {
             let start = snapshots::nearest(
                 &*known.rules,

@@ -3,7 +3,7 @@
 //! It finds the shard, takes permits, passes the request to the aggregate's actor and awaits the
 //! reply. It holds no aggregate state itself.
 
-mod admit;
+mod enqueue;
 mod lasting_transaction;
 mod past;
 mod transact;
@@ -345,7 +345,7 @@ impl CommandModel {
         // target's type is not registered on this node.
         if lasting.is_some()
             && Refusal::answer_from_request(&request).is_some()
-            && self.current_types().erased(kind).is_none()
+            && self.current_types().dyn_type(kind).is_none()
         {
             kind = BOOKKEEPING_TYPE;
         }
@@ -356,8 +356,8 @@ impl CommandModel {
         let mut key = self.take_key(&mut request, lasting);
         key.is_internal = is_internal;
         key.request_digest = request.request_digest;
-        let (receiver, shard_term) = admitted.enter(|erased, shard_term, reply| {
-            erased.command(shard_term, &stream, request, key, reply);
+        let (receiver, shard_term) = admitted.enter(|dyn_type, shard_term, reply| {
+            dyn_type.command(shard_term, &stream, request, key, reply);
         });
         receiver
             .await
@@ -385,7 +385,7 @@ impl CommandModel {
         let Some(audience) = audience.filter(|it| it.must_present || state.is_some()) else {
             return Some(Answer::State(view));
         };
-        let rules = &*self.0.types.erased(stream.aggregate_type())?.rules;
+        let rules = &*self.0.types.dyn_type(stream.aggregate_type())?.rules;
         let shown = audience.show(rules, state.as_deref()?, view, &self.0.services);
         Some(shown.map_or_else(Answer::Failed, Answer::State))
     }
@@ -404,8 +404,8 @@ impl CommandModel {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),
         };
-        let (receiver, _) = admitted.enter(|erased, shard_term, reply| {
-            erased.read(shard_term, &stream, audience.cloned(), reply);
+        let (receiver, _) = admitted.enter(|dyn_type, shard_term, reply| {
+            dyn_type.read(shard_term, &stream, audience.cloned(), reply);
         });
         receiver.await.unwrap_or_else(|_| {
             Answer::Failed(Failure::new(

@@ -373,7 +373,7 @@ impl ShardTerm {
     pub(crate) fn holds_replaced_code(&self, stream: &StreamName, actor: &Occupancy) -> bool {
         let held = actor.revision.load(Ordering::Relaxed);
         let active = |types: Arc<TypeRegistry>| -> Option<u64> {
-            types.erased(stream.aggregate_type())?.rules.revision()
+            types.dyn_type(stream.aggregate_type())?.rules.revision()
         };
         held != 0 && self.services.types().and_then(active) != Some(held)
     }

@@ -7,7 +7,7 @@ pub mod complaint;
 mod contents;
 pub(crate) mod decider;
 mod description;
-mod erased;
+mod dyn_type;
 mod guard;
 mod metadata;
 mod transactions;
@@ -23,7 +23,7 @@ use serde_json::Value;
 pub use self::calls::{CallHandler, CallSetupError};
 use self::description::describe;
 pub(crate) use self::description::{PROBLEM_FIELDS, variants};
-pub(crate) use self::erased::{AnswerReceiver, ErasedType, malformed};
+pub(crate) use self::dyn_type::{AnswerReceiver, DynType, malformed};
 pub(crate) use self::transactions::{Decide, ParticipantTypes, Prepared, is_reordered};
 pub use self::transactions::{ListItem, TransactionDescription, TransactionSetupError, list_items};
 pub use self::validation::SchemaError;
@@ -92,9 +92,9 @@ pub struct VariantDescription {
 /// Every type that this node knows.
 #[derive(Debug, Clone, Default)]
 pub struct TypeRegistry {
-    types: BTreeMap<&'static str, (Arc<TypeDescription>, Arc<ErasedType>)>,
+    types: BTreeMap<&'static str, (Arc<TypeDescription>, Arc<DynType>)>,
     /// The runtime's internal types, which have no description.
-    hidden: BTreeMap<&'static str, Arc<ErasedType>>,
+    hidden: BTreeMap<&'static str, Arc<DynType>>,
     /// A `Vec<Reactor<A>>` for each type `A` with reactors.
     reactors: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
     calls: BTreeMap<&'static str, CallHandler>,
@@ -111,13 +111,13 @@ pub struct TypeRegistry {
 #[derive(Debug)]
 pub(crate) struct DeployedType {
     description: Arc<TypeDescription>,
-    erased: Arc<ErasedType>,
+    dyn_type: Arc<DynType>,
 }
 
 impl DeployedType {
     pub(crate) fn new(description: TypeDescription, rules: Scripted) -> Self {
         Self {
-            erased: Arc::new(ErasedType::new(Arc::new(rules), &description)),
+            dyn_type: Arc::new(DynType::new(Arc::new(rules), &description)),
             description: Arc::new(description),
         }
     }
@@ -143,7 +143,7 @@ impl TypeRegistry {
             return Err(RegistrationError::Taken { name });
         }
         let description = describe::<A>()?;
-        let typed = ErasedType::new(Arc::new(Native::<A>::new()), &description);
+        let typed = DynType::new(Arc::new(Native::<A>::new()), &description);
         self.types
             .insert(name, (Arc::new(description), Arc::new(typed)));
         // `get_mut` always succeeds, because only `with_modules` clones the `Arc`, after all registrations.
@@ -187,12 +187,12 @@ impl TypeRegistry {
         registry.contracts = Arc::new(contracts);
         for DeployedType {
             description,
-            erased,
+            dyn_type,
         } in deployed
         {
             registry.types.insert(
                 description.name,
-                (Arc::clone(description), Arc::clone(erased)),
+                (Arc::clone(description), Arc::clone(dyn_type)),
             );
         }
         registry
@@ -210,7 +210,7 @@ impl TypeRegistry {
         if self.hidden.contains_key(name) {
             return Err(RegistrationError::Taken { name });
         }
-        let typed = ErasedType::new(Arc::new(Native::<A>::new()), &describe::<A>()?);
+        let typed = DynType::new(Arc::new(Native::<A>::new()), &describe::<A>()?);
         self.hidden.insert(name, Arc::new(typed));
         Ok(())
     }
@@ -244,7 +244,7 @@ impl TypeRegistry {
         body: &[u8],
         is_effect: bool,
     ) -> Result<(), Failure> {
-        let known = self.erased(aggregate_type);
+        let known = self.dyn_type(aggregate_type);
         let known = known.ok_or_else(|| unknown_type(aggregate_type))?;
         known.check_command(command, body, is_effect, false)
     }
@@ -255,7 +255,7 @@ impl TypeRegistry {
     /// The failure that would result from sending it.
     #[doc(hidden)]
     pub fn check_due_command(&self, kind: &str, command: &str, body: &[u8]) -> Result<(), Failure> {
-        let known = self.erased(kind).ok_or_else(|| unknown_type(kind))?;
+        let known = self.dyn_type(kind).ok_or_else(|| unknown_type(kind))?;
         known.check_command(command, body, true, true)
     }
 
@@ -263,7 +263,7 @@ impl TypeRegistry {
     #[doc(hidden)]
     #[must_use]
     pub fn command_converter<'a>(&'a self, kind: &str, command: &'a str) -> Option<Converter<'a>> {
-        self.erased(kind)?.rules.converter(command)
+        self.dyn_type(kind)?.rules.converter(command)
     }
 
     /// Refuses an effect's command or transaction if a field was renamed after the effect was stored. `source` is
@@ -378,7 +378,7 @@ impl TypeRegistry {
         record: &Record,
         form: EventForm,
     ) -> Result<Vec<RecordedEvent>, RuleError> {
-        match self.erased(record.stream.aggregate_type()) {
+        match self.dyn_type(record.stream.aggregate_type()) {
             Some(known) => known.events(shard, record, 0, form),
             None => Ok(Vec::new()),
         }
@@ -388,7 +388,7 @@ impl TypeRegistry {
     #[doc(hidden)]
     #[must_use]
     pub fn reads_in_engine(&self, record: &Record) -> bool {
-        let known = self.erased(record.stream.aggregate_type());
+        let known = self.dyn_type(record.stream.aggregate_type());
         known.is_some_and(|it| it.reads_in_engine(record))
     }
 
@@ -430,14 +430,14 @@ impl TypeRegistry {
     #[must_use]
     pub fn is_erasable(&self, aggregate_type: &str) -> bool {
         let context = Context::new("any", 0, jiff::Timestamp::UNIX_EPOCH);
-        (self.erased(aggregate_type)).is_some_and(|known| known.rules.is_erasable(&context))
+        (self.dyn_type(aggregate_type)).is_some_and(|known| known.rules.is_erasable(&context))
     }
 
     /// Whether a type has a `present` function; `None` if the type is not registered.
     #[doc(hidden)]
     #[must_use]
     pub fn presents(&self, aggregate_type: &str) -> Option<bool> {
-        Some(self.erased(aggregate_type)?.rules.presents())
+        Some(self.dyn_type(aggregate_type)?.rules.presents())
     }
 
     /// Whether any type has a `present` function.
@@ -451,14 +451,14 @@ impl TypeRegistry {
     #[doc(hidden)]
     #[must_use]
     pub fn presented_schema(&self, aggregate_type: &str) -> Option<Value> {
-        self.erased(aggregate_type)?.rules.presented_schema()
+        self.dyn_type(aggregate_type)?.rules.presented_schema()
     }
 
     /// The part of this type's error text that is safe to log.
     #[doc(hidden)]
     #[must_use]
     pub fn loggable<'a>(&self, aggregate_type: &str, reason: &'a str) -> &'a str {
-        (self.erased(aggregate_type)).map_or(reason, |known| known.rules.loggable(reason))
+        (self.dyn_type(aggregate_type)).map_or(reason, |known| known.rules.loggable(reason))
     }
 
     /// Replays a whole stream to check that this binary computes the same states as the binary that wrote it. Returns
@@ -485,7 +485,7 @@ impl TypeRegistry {
         stream: &StreamName,
         should_stop: &dyn Fn(u64) -> bool,
     ) -> Option<Result<StreamCheck, JournalError>> {
-        let known = self.erased(stream.aggregate_type())?;
+        let known = self.dyn_type(stream.aggregate_type())?;
         Some(known.verify(journal, shard, stream, should_stop))
     }
 
@@ -522,7 +522,7 @@ impl TypeRegistry {
     /// The schema version in which new events named `event` are stored; 0 if `aggregate_type` is not registered.
     #[must_use]
     pub fn event_version(&self, aggregate_type: &str, event: &str) -> u16 {
-        let known = self.erased(aggregate_type);
+        let known = self.dyn_type(aggregate_type);
         known.map_or(0, |known| known.event_version(event))
     }
 
@@ -530,18 +530,18 @@ impl TypeRegistry {
     #[doc(hidden)]
     #[must_use]
     pub fn activated_by(&self, aggregate_type: &str) -> Option<u64> {
-        self.erased(aggregate_type)?.rules.revision()
+        self.dyn_type(aggregate_type)?.rules.revision()
     }
 
     /// The runtime that a type's module was deployed under; `None` if the type is written in Rust or is not registered.
     #[doc(hidden)]
     #[must_use]
     pub fn runtime_of(&self, aggregate_type: &str) -> Option<u8> {
-        self.erased(aggregate_type)?.rules.runtime()
+        self.dyn_type(aggregate_type)?.rules.runtime()
     }
 
-    pub(crate) fn erased(&self, name: &str) -> Option<&Arc<ErasedType>> {
-        let public = self.types.get(name).map(|(_, erased)| erased);
+    pub(crate) fn dyn_type(&self, name: &str) -> Option<&Arc<DynType>> {
+        let public = self.types.get(name).map(|(_, dyn_type)| dyn_type);
         public.or_else(|| self.hidden.get(name))
     }
 }

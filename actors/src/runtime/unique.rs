@@ -145,7 +145,7 @@ pub(crate) async fn holders(
 ) -> Result<Vec<String>, Failure> {
     let types = services.types().unwrap_or_default();
     let unknown = || super::types::unknown_type(aggregate_type);
-    let known = types.erased(aggregate_type).ok_or_else(unknown)?;
+    let known = types.dyn_type(aggregate_type).ok_or_else(unknown)?;
     let code = UniqueCode::of(&*known.rules, services);
     let (claims, claim) = (claims(services)?, claim_stream(aggregate_type, name, value));
     claims.holders(&code, &claim, is_visible).await
@@ -238,7 +238,7 @@ impl ShardValues {
     pub fn codes(&self) -> Result<Vec<UniqueCode>, Failure> {
         self.0.check_revision()?;
         let types = self.0.services().types().unwrap_or_default();
-        let known = types.iter().filter_map(|it| types.erased(it.name));
+        let known = types.iter().filter_map(|it| types.dyn_type(it.name));
         let unique = known.filter(|it| it.rules.has_unique());
         Ok(unique
             .map(|it| UniqueCode::of(&*it.rules, self.0.services()))
@@ -275,7 +275,7 @@ impl ShardValues {
         let types = services.types().unwrap_or_default();
         let unknown = || super::types::unknown_type(stream.aggregate_type());
         let rules = &*types
-            .erased(stream.aggregate_type())
+            .dyn_type(stream.aggregate_type())
             .ok_or_else(unknown)?
             .rules;
         let journal = &*services.journal;

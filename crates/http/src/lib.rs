@@ -7,7 +7,7 @@
 //! status; every wait is bounded; header values and bodies never reach a log.
 //!
 //! ```text
-//! accept -> connection -> guard or frames (time limits) -> service -> router -> layer (admission) -> handler
+//! accept -> connection -> guard or frames (time limits) -> service -> router -> layer (screening) -> handler
 //! ```
 
 #![allow(

@@ -57,7 +57,7 @@ impl Body for Content {
     }
 }
 
-/// Returns a response without a body, with the problem attached as an extension. The admission layer renders the
+/// Returns a response without a body, with the problem attached as an extension. The screening layer renders the
 /// body later, because it knows the request's path and trace id.
 impl IntoResponse for Box<Problem> {
     fn into_response(self) -> axum::response::Response {

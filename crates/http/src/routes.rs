@@ -1,6 +1,6 @@
 //! The builder with which endpoints are declared.
 //!
-//! Each feature lists its [`Endpoint`]s beside their handlers. The router, the admission checks, the `Allow` header,
+//! Each feature lists its [`Endpoint`]s beside their handlers. The router, the screening checks, the `Allow` header,
 //! the metric labels and the OpenAPI document are all derived from those lists. A declaration does not compile without
 //! its permission, node role and description.
 
@@ -129,7 +129,7 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// Declares the error statuses that the handler returns. Those returned by admission checks are added
+    /// Declares the error statuses that the handler returns. Those returned by screening checks are added
     /// automatically, based on `rules`.
     pub(crate) fn problems(mut self, statuses: &[u16]) -> Self {
         self.operation.problems.extend(statuses);

@@ -1,7 +1,6 @@
 //! Sockets, protocol guards and the dispatch of requests to handlers.
 
 pub(super) mod accept;
-mod admission;
 mod chunks;
 mod connection;
 pub(super) mod frames;
@@ -12,6 +11,7 @@ pub(super) mod mounts;
 mod pieces;
 pub(super) mod query_handler;
 mod router;
+mod screening;
 pub(super) mod service;
 mod spans;
 mod tls;

@@ -156,7 +156,7 @@ impl Journal {
             type Work = fn(&Writer, &Shared);
             for (name, work) in [
                 ("journal-writer", Writer::run as Work),
-                ("journal-stand-in", Writer::run_standby as Work),
+                ("journal-stand-in", Writer::run_stand_in as Work),
             ] {
                 let (tasks, of_thread) = (Tasks::current(), Arc::clone(&shared));
                 let supervised = move || {

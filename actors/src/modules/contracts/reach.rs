@@ -274,7 +274,7 @@ impl TypeRegistry {
     /// # Errors
     /// A failure with which the effect waits for a deployment.
     pub fn check_delivery(&self, source: &str, delivery: &Delivery) -> Result<(), Failure> {
-        let sender = self.erased(source).and_then(|it| it.rules.module_code());
+        let sender = self.dyn_type(source).and_then(|it| it.rules.module_code());
         let sent = Part::sent(delivery.target.aggregate_type(), &delivery.command);
         let (Some(sender), Some(part)) = (sender, sent) else {
             return Ok(());

@@ -25,7 +25,7 @@ use crate::replay::states::StatesAfter;
 use crate::runtime::publications::{
     JsonMapping, PublicEvent, PublicationDefinition, TombstoneMapping, UnmappedEvent,
 };
-use crate::runtime::types::{ErasedType, TypeRegistry};
+use crate::runtime::types::{DynType, TypeRegistry};
 
 #[derive(Debug)]
 pub(in crate::modules) struct PublicationCode {
@@ -66,10 +66,10 @@ impl PublicationCode {
             let is_given = |part: Part<'_>| self.code.manifest.is_given(types.contracts(), part);
             let mut handled = source.events.clone();
             handled.retain(|event| is_given(Part::member(Kind::Event, name, event)));
-            if let Some(erased) = types.erased(name).filter(|_| !handled.is_empty()) {
+            if let Some(dyn_type) = types.dyn_type(name).filter(|_| !handled.is_empty()) {
                 let mapping = Mapping {
                     code: Arc::clone(self),
-                    source: Arc::clone(erased),
+                    source: Arc::clone(dyn_type),
                     events: handled,
                 };
                 mappings.insert(name, Box::new(mapping) as Box<dyn JsonMapping>);
@@ -196,7 +196,7 @@ fn outcome(
 
 struct Mapping {
     code: Arc<PublicationCode>,
-    source: Arc<ErasedType>,
+    source: Arc<DynType>,
     /// The events that the publication handles, and that its module gets.
     events: Vec<String>,
 }

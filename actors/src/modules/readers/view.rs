@@ -102,7 +102,7 @@ impl ViewCode {
 
     /// The handler that turns aggregate states into rows. `None` unless this is a state view.
     fn state_handler(self: &Arc<Self>, types: &TypeRegistry) -> Option<StateHandler> {
-        let known = types.erased(self.state_type()?)?;
+        let known = types.dyn_type(self.state_type()?)?;
         let rules = Arc::clone(&known.rules) as Arc<dyn Rules>;
         let row = self.manifest().has_row.then(|| {
             let (view, rules) = (Arc::clone(self), Arc::clone(&rules));
@@ -159,13 +159,14 @@ impl ViewCode {
         let sources = || self.manifest().reader.sources.iter();
         let handlers = sources().map(|source| (intern(&source.name), Arc::clone(&handler)));
         let state = self.state_type().and_then(|kind| {
-            let version = types.erased(kind)?.rules.state_version();
+            let version = types.dyn_type(kind)?.rules.state_version();
             Some(state_identity(version, &types.get(kind)?.state))
         });
         // The source types' upcasters count as part of the view's code.
-        let revisions = sources().filter_map(|source| types.erased(&source.name)?.rules.revision());
+        let revisions =
+            sources().filter_map(|source| types.dyn_type(&source.name)?.rules.revision());
         let compiled = sources().filter_map(|source| {
-            let rules = &types.erased(&source.name)?.rules;
+            let rules = &types.dyn_type(&source.name)?.rules;
             (rules.revision().is_none()).then(|| Arc::clone(rules) as Arc<dyn Rules>)
         });
         let mut definition = self

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use super::blocking::Stopwatch;
 use super::keys::{PendingKey, principal_hash};
 use super::lending::TransactionRequest;
-use super::live::{Loan, Plan};
+use super::live::{LentState, Plan};
 use super::message::Key;
 use super::request::{Request, circumstances};
 use super::room::check_room;
@@ -43,7 +43,7 @@ struct Decision<'a> {
     /// an effect sent the transaction, it also carries that effect's `Cause`.
     member_key: Key,
     /// The participating aggregates, in order, which their actors have handed over to the transaction. Never empty.
-    loans: &'a mut [Box<Loan>],
+    lent_states: &'a mut [Box<LentState>],
     /// The index of the participant that stores the idempotency key.
     key_participant: usize,
     home: StreamName,
@@ -71,32 +71,38 @@ struct Member {
     effects: Vec<StoredEffect>,
 }
 
-/// Decides a transaction, appends its events, and hands the reply to the sequencer. `loans` must hold the
+/// Decides a transaction, appends its events, and hands the reply to the sequencer. `lent_states` must hold the
 /// state of every participant.
 pub(super) async fn decide(
     term: &ShardTerm,
     request: &TransactionRequest,
     mut prepared: Prepared,
-    loans: &mut [Box<Loan>],
+    lent_states: &mut [Box<LentState>],
     reply: TransactionReply,
 ) {
     // Mark each participant as busy with a decision, which also drops the state cached for reads. As for a single
     // command, the mark must be set before the clock is read, and kept until the records are appended.
-    let occupancies: Vec<_> = loans.iter().map(|it| Arc::clone(it.occupancy())).collect();
+    let occupancies: Vec<_> = lent_states
+        .iter()
+        .map(|it| Arc::clone(it.occupancy()))
+        .collect();
     let _deciding: Vec<_> = occupancies.iter().map(|it| it.decide()).collect();
-    let mut decision = Decision::new(term, request, loans);
+    let mut decision = Decision::new(term, request, lent_states);
     let mut turn = None;
     if let Some(transaction) = prepared.in_module()
         && let Some(input) = transaction.batch_input(&decision)
     {
         turn = Box::pin(transaction.join_batch(input, &term.services().revisions)).await;
     }
-    let is_rust =
-        request.revision.is_none() && decision.loans.iter().all(|it| it.revision().is_none());
+    let is_rust = request.revision.is_none()
+        && decision
+            .lent_states
+            .iter()
+            .all(|it| it.revision().is_none());
     let stopwatch = is_rust.then(|| Stopwatch::start(None, &request.name));
     let mut decided = prepared.decide(&mut decision);
     drop((stopwatch, turn));
-    if decided.is_ok() && decision.loans.iter().any(|it| it.has_unique()) {
+    if decided.is_ok() && decision.lent_states.iter().any(|it| it.has_unique()) {
         decided = Box::pin(decision.claim()).await;
     }
     let header = match decided {
@@ -114,11 +120,11 @@ impl<'a> Decision<'a> {
     fn new(
         term: &'a ShardTerm,
         request: &'a TransactionRequest,
-        loans: &'a mut [Box<Loan>],
+        lent_states: &'a mut [Box<LentState>],
     ) -> Self {
         let mut time_us = term.services().clock.now().as_microsecond();
         let (mut ticket, mut number) = (0_u64, 0_u64);
-        for progress in loans.iter().map(|loan| loan.progress()) {
+        for progress in lent_states.iter().map(|lent| lent.progress()) {
             time_us = time_us.max(progress.last_time_us);
             ticket = ticket.max(progress.ticket);
             number = number.max(progress.position);
@@ -141,9 +147,9 @@ impl<'a> Decision<'a> {
                 ..request.key.unindexed()
             },
             key_participant: request.key_participant,
-            home: loans[0].stream().clone(),
-            home_sequence: loans[0].progress().sequence,
-            loans,
+            home: lent_states[0].stream().clone(),
+            home_sequence: lent_states[0].progress().sequence,
+            lent_states,
             time_us,
             ticket,
             position: Position {
@@ -164,7 +170,7 @@ impl<'a> Decision<'a> {
         if all.pairs.is_empty() || !self.member_key.is_of_effect() {
             return all;
         }
-        let kind = self.loans[participant].stream().aggregate_type();
+        let kind = self.lent_states[participant].stream().aggregate_type();
         let name = name_in(self.request.name).unwrap_or_default();
         let types = self.term.services().types();
         match types.is_some_and(|it| it.is_with_transaction(kind, name)) {
@@ -186,8 +192,8 @@ impl<'a> Decision<'a> {
     async fn claim(&mut self) -> Result<(), Box<Aborted>> {
         let (term, mut gains) = (self.term, Vec::new());
         let failed = |failure| Aborted::whole(Answer::Failed(failure));
-        for loan in self.loans.iter_mut() {
-            gains.extend(loan.take_gains(term));
+        for lent in self.lent_states.iter_mut() {
+            gains.extend(lent.take_gains(term));
         }
         if gains.is_empty() {
             return Ok(());
@@ -195,8 +201,8 @@ impl<'a> Decision<'a> {
         let mut participants = Vec::new();
         // Check the new unique values against the other participants' resulting states. This lets one transaction move
         // a value from one participant to another.
-        for loan in self.loans.iter() {
-            let stream = loan.stream();
+        for lent in self.lent_states.iter() {
+            let stream = lent.stream();
             let is_rival = |it: &&Gain| {
                 it.holder != *stream && it.code.aggregate_type == stream.aggregate_type()
             };
@@ -204,7 +210,7 @@ impl<'a> Decision<'a> {
             if rivals.peek().is_some() {
                 // If a participant's unique values cannot be computed, leave it out of `participants`. The values that
                 // it has reserved then cannot move to another participant.
-                let Some(values) = loan.unique_values().map_err(failed)? else {
+                let Some(values) = lent.unique_values().map_err(failed)? else {
                     continue;
                 };
                 if let Some(gain) = rivals.find(|it| values.contains(&it.value)) {
@@ -256,7 +262,7 @@ impl<'a> Decision<'a> {
         }
         let failed = |failure| Box::new(TransactionAnswer::Failed(failure));
         if self.request.key.lasting.is_some() {
-            let home = self.loans[self.key_participant].stream();
+            let home = self.lent_states[self.key_participant].stream();
             let receipt = self
                 .request
                 .group_receipt(home, &self.records, self.time_us);
@@ -264,7 +270,11 @@ impl<'a> Decision<'a> {
             self.records.push(receipt);
         }
         let header = Header {
-            participants: self.loans.iter().map(|it| it.stream().clone()).collect(),
+            participants: self
+                .lent_states
+                .iter()
+                .map(|it| it.stream().clone())
+                .collect(),
             home_sequence: self.home_sequence,
             members: self.records.len() as u32,
             items: std::mem::take(&mut self.items),
@@ -316,11 +326,11 @@ impl<'a> Decision<'a> {
         let mut position = ticket.last_position - events - u64::from(has_receipt);
         for member in self.members {
             position += u64::from(member.event_count);
-            let loan = &mut self.loans[member.participant];
-            loan.note_appended(&member.effects, position);
+            let lent = &mut self.lent_states[member.participant];
+            lent.note_appended(&member.effects, position);
         }
-        for loan in self.loans.iter_mut() {
-            loan.keep(term, ticket.number);
+        for lent in self.lent_states.iter_mut() {
+            lent.keep(term, ticket.number);
         }
         let mut key = PendingKey {
             hash: self.request.key.hash,
@@ -332,7 +342,7 @@ impl<'a> Decision<'a> {
             accepted,
             results: Some(results),
         };
-        let home = &mut self.loans[self.key_participant];
+        let home = &mut self.lent_states[self.key_participant];
         if has_receipt {
             key.fingerprint = receipt_fingerprint(
                 self.request.name,
@@ -348,7 +358,10 @@ impl<'a> Decision<'a> {
         let metrics = &self.term.services().transaction_metrics;
         metrics.accepted.increment(1);
         for &participant in &self.command_targets {
-            self.loans[participant].metrics().accepted.increment(1);
+            self.lent_states[participant]
+                .metrics()
+                .accepted
+                .increment(1);
         }
     }
 }
@@ -371,15 +384,15 @@ impl Members for Decision<'_> {
     }
 
     fn state(&self, participant: usize) -> &dyn Any {
-        self.loans[participant].state()
+        self.lent_states[participant].state()
     }
 
     fn state_json(&self, participant: usize) -> Result<Box<RawValue>, Failure> {
-        self.loans[participant].state_json()
+        self.lent_states[participant].state_json()
     }
 
     fn sequence_number(&self, participant: usize) -> u64 {
-        self.loans[participant].progress().sequence
+        self.lent_states[participant].progress().sequence
     }
 
     fn send(
@@ -408,8 +421,8 @@ impl Members for Decision<'_> {
             circumstances: self.circumstances_for(participant),
             group_time_us: self.request.group_time_us,
         };
-        let loan = &mut self.loans[participant];
-        let result = match loan.plan(self.term, command, &request) {
+        let lent = &mut self.lent_states[participant];
+        let result = match lent.plan(self.term, command, &request) {
             Plan::Store(record, result, effects) => {
                 self.members.push(Member {
                     participant,
@@ -422,7 +435,7 @@ impl Members for Decision<'_> {
             Plan::Answer(Answer::Accepted(result)) => result,
             Plan::Answer(answer) => {
                 if matches!(answer, Answer::Rejected { .. }) {
-                    loan.metrics().rejected.increment(1);
+                    lent.metrics().rejected.increment(1);
                 }
                 return Err(Box::new(answer));
             }
@@ -433,8 +446,8 @@ impl Members for Decision<'_> {
     }
 
     fn observe(&mut self, participant: usize) {
-        let loan = &self.loans[participant];
-        let result = without_events(loan.stream(), loan.progress().sequence, self.position);
+        let lent = &self.lent_states[participant];
+        let result = without_events(lent.stream(), lent.progress().sequence, self.position);
         self.push_result(participant, result);
     }
 }

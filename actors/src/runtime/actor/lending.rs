@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::decision;
 use super::keys::{Earlier, Keys};
-use super::live::Loan;
+use super::live::LentState;
 use super::lookup::Stored;
 use super::message::Key;
 use super::timers::is_early;
@@ -80,7 +80,7 @@ struct Waiting {
 }
 
 enum Arrival {
-    Lent(Box<Loan>),
+    Lent(Box<LentState>),
     /// The participant cannot provide its state. The `u64` is the sequencer's ticket for an append that must commit
     /// before the failure is reported.
     Declined(u64, Failure),
@@ -150,8 +150,8 @@ impl Lend {
         self.may_have_key = self.may_have_key && keys.contains(&self.barrier.request.key, stored);
     }
 
-    pub(super) fn grant(mut self, loan: Box<Loan>) {
-        self.arrive(Arrival::Lent(loan));
+    pub(super) fn grant(mut self, lent: Box<LentState>) {
+        self.arrive(Arrival::Lent(lent));
     }
 
     /// Fails the transaction once the append with this sequencer `ticket` has committed. If another participant has a
@@ -193,19 +193,19 @@ impl Barrier {
     /// state was outdated.
     fn recall_outdated(self: &Arc<Self>, mut waiting: Waiting) -> Option<Waiting> {
         let types = LazyCell::new(|| self.term.services().types());
-        let current = |loan: &Loan| {
+        let current = |lent: &LentState| {
             (*types)
                 .as_ref()?
-                .activated_by(loan.stream().aggregate_type())
+                .activated_by(lent.stream().aggregate_type())
         };
         let is_outdated = |arrival: &mut Arrival| match arrival {
-            Arrival::Lent(loan) => loan.revision().is_some_and(|own| current(loan) > Some(own)),
+            Arrival::Lent(lent) => lent.revision().is_some_and(|own| current(lent) > Some(own)),
             Arrival::Declined(..) | Arrival::Answered(_) => false,
         };
         let mut outdated = Vec::new();
         for (place, arrival) in waiting.arrivals.iter_mut().enumerate() {
-            if let Some(Arrival::Lent(loan)) = arrival.take_if(is_outdated) {
-                outdated.push((place, loan));
+            if let Some(Arrival::Lent(lent)) = arrival.take_if(is_outdated) {
+                outdated.push((place, lent));
             }
         }
         if outdated.is_empty() {
@@ -213,8 +213,8 @@ impl Barrier {
         }
         waiting.missing = outdated.len();
         *self.waiting.lock() = Some(waiting);
-        for (place, loan) in outdated {
-            loan.hand_back(Some(self.lend(place)));
+        for (place, lent) in outdated {
+            lent.hand_back(Some(self.lend(place)));
         }
         None
     }
@@ -236,12 +236,12 @@ impl Barrier {
             may_have_key,
             ..
         } = waiting;
-        let mut loans = Vec::with_capacity(arrivals.len());
+        let mut lent_states = Vec::with_capacity(arrivals.len());
         let mut earlier: Option<Earlier> = None;
         let (mut erased, mut declined) = (None, None);
         for arrival in arrivals.into_iter().flatten() {
             match arrival {
-                Arrival::Lent(loan) => loans.push(loan),
+                Arrival::Lent(lent) => lent_states.push(lent),
                 Arrival::Declined(ticket, failure) if failure.is_erased() => {
                     let failure = match may_have_key {
                         true => failure.with_used_key(),
@@ -275,24 +275,31 @@ impl Barrier {
             let answer = TransactionAnswer::Failed(failure);
             reply.refuse(self.term.sequencer(), ticket, answer);
         } else {
-            return self.decide(prepared, loans.into(), reply);
+            return self.decide(prepared, lent_states.into(), reply);
         }
-        for loan in loans {
-            loan.hand_back(None);
+        for lent in lent_states {
+            lent.hand_back(None);
         }
     }
 
     fn decide(
         self: &Arc<Self>,
         prepared: Prepared,
-        mut loans: Box<[Box<Loan>]>,
+        mut lent_states: Box<[Box<LentState>]>,
         reply: TransactionReply,
     ) {
         let barrier = Arc::clone(self);
         let mut deciding = Box::pin(async move {
-            decision::decide(&barrier.term, &barrier.request, prepared, &mut loans, reply).await;
-            for loan in loans {
-                loan.hand_back(None);
+            decision::decide(
+                &barrier.term,
+                &barrier.request,
+                prepared,
+                &mut lent_states,
+                reply,
+            )
+            .await;
+            for lent in lent_states {
+                lent.hand_back(None);
             }
         });
         if deciding

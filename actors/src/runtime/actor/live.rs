@@ -7,7 +7,7 @@ mod claiming;
 mod command;
 mod effects;
 mod erasure;
-mod loan;
+mod lent_state;
 mod residency;
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 
 use self::claiming::Held;
 use self::effects::checked_effects;
-pub(super) use self::loan::Loan;
+pub(super) use self::lent_state::LentState;
 use super::blocking::Stopwatch;
 use super::erased::Tombstone;
 use super::keys::{Keys, PendingKey, principal_hash};

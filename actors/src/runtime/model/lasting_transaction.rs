@@ -70,8 +70,8 @@ impl CommandModel {
         };
         let mut request = request.clone();
         let key = self.take_key(&mut request, Some(Arc::clone(lasting)));
-        let (receiver, shard_term) = admitted.enter(|erased, shard_term, reply| {
-            erased.instruct(shard_term, home, answer, request, key, reply);
+        let (receiver, shard_term) = admitted.enter(|dyn_type, shard_term, reply| {
+            dyn_type.instruct(shard_term, home, answer, request, key, reply);
         });
         receiver
             .await

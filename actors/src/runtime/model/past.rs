@@ -18,7 +18,7 @@ use crate::runtime::admission::{Access, Permit};
 use crate::runtime::audience::Audience;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
-use crate::runtime::types::ErasedType;
+use crate::runtime::types::DynType;
 
 /// The assumed size of an event, used to reserve memory for a read.
 const EXPECTED_EVENT_BYTES: usize = 1024;
@@ -55,25 +55,25 @@ impl CommandModel {
         limit: usize,
         max_bytes: usize,
     ) -> Result<HistoryPage, Failure> {
-        let erased = self.erased(stream.aggregate_type(), stream)?;
+        let dyn_type = self.dyn_type(stream.aggregate_type(), stream)?;
         let access = Access::to_history(stream, limit);
         let (shard_term, _permit) = self
             .read_barrier(stream, access, 0, Visibility::Acknowledged)
             .await?;
         let page = self.page(
-            (&**erased, form),
+            (&**dyn_type, form),
             &shard_term,
             stream,
             from_sequence,
             limit,
             max_bytes,
         );
-        self.in_turn(&erased, access, page).await
+        self.in_turn(&dyn_type, access, page).await
     }
 
     async fn page(
         &self,
-        (erased, form): (&ErasedType, EventForm),
+        (dyn_type, form): (&DynType, EventForm),
         shard_term: &ShardTerm,
         stream: &StreamName,
         from_sequence: u64,
@@ -111,13 +111,15 @@ impl CommandModel {
                     page.next_sequence = Some(next);
                     return Ok(page);
                 }
-                let read = erased.events(shard, record, next, form).map_err(|reason| {
-                    if !self.revisions().can_read(record) {
-                        return not_installed();
-                    }
-                    let sequence = record.first_sequence;
-                    LoadError::of_code(sequence, reason).into_failure(stream)
-                })?;
+                let read = dyn_type
+                    .events(shard, record, next, form)
+                    .map_err(|reason| {
+                        if !self.revisions().can_read(record) {
+                            return not_installed();
+                        }
+                        let sequence = record.first_sequence;
+                        LoadError::of_code(sequence, reason).into_failure(stream)
+                    })?;
                 page.events.extend(read);
                 bytes += record.bytes.len();
                 next = record.first_sequence + u64::from(record.event_count);
@@ -164,7 +166,7 @@ impl CommandModel {
         at: At,
         audience: Option<&Audience>,
     ) -> Result<Option<StateView>, Failure> {
-        let erased = self.erased(stream.aggregate_type(), stream)?;
+        let dyn_type = self.dyn_type(stream.aggregate_type(), stream)?;
         let visibility = match at {
             At::Time(_) => Visibility::Decided,
             At::Sequence(_) => Visibility::Acknowledged,
@@ -172,7 +174,7 @@ impl CommandModel {
         let access = Access::to_past_of(stream);
         let (shard_term, _permit) = self.read_barrier(stream, access, 0, visibility).await?;
         let read = async {
-            let found = erased
+            let found = dyn_type
                 .state_at(&*self.0.services.journal, shard_term.shard(), stream, at)
                 .await
                 .map_err(|error| error.into_failure(stream))?;
@@ -183,11 +185,11 @@ impl CommandModel {
             view.term = shard_term.term();
             view.charge = self.charge(view.state.get().len())?;
             if let Some(audience) = audience {
-                view = audience.show(&*erased.rules, &folded.state, view, &self.0.services)?;
+                view = audience.show(&*dyn_type.rules, &folded.state, view, &self.0.services)?;
             }
             Ok(Some(view))
         };
-        self.in_turn(&erased, access, read).await
+        self.in_turn(&dyn_type, access, read).await
     }
 
     /// Computes two states of an aggregate to compare: either those at two sequence numbers, or the actual state
@@ -202,15 +204,15 @@ impl CommandModel {
         stream: &StreamName,
         comparison: &Comparison,
     ) -> Result<Option<Compared>, Failure> {
-        let erased = self.erased(stream.aggregate_type(), stream)?;
+        let dyn_type = self.dyn_type(stream.aggregate_type(), stream)?;
         let (access, bytes) = (Access::to_past_of(stream), comparison_weight(comparison));
         let (shard_term, _permit) = self
             .read_barrier(stream, access, bytes, Visibility::Acknowledged)
             .await?;
         let (shard, term) = (shard_term.shard(), shard_term.term());
         let _slot = self.0.comparisons.acquire().await;
-        let compared = erased.compare(&*self.0.services.journal, shard, stream, comparison);
-        let mut found = self.in_turn(&erased, access, compared).await?;
+        let compared = dyn_type.compare(&*self.0.services.journal, shard, stream, comparison);
+        let mut found = self.in_turn(&dyn_type, access, compared).await?;
         still_serves(&shard_term)?;
         if let Some(Compared { before, after, .. }) = &mut found {
             (before.term, after.term) = (term, term);
@@ -223,14 +225,14 @@ impl CommandModel {
     /// Runs a client's read of the journal once there is room for it.
     async fn in_turn<T>(
         &self,
-        erased: &ErasedType,
+        dyn_type: &DynType,
         access: Access,
         read: impl Future<Output = T>,
     ) -> T {
         let read = std::pin::pin!(read);
         if access == Access::Lookup {
             read.await
-        } else if erased.rules.is_module() {
+        } else if dyn_type.rules.is_module() {
             let _slot = self.0.module_reads.acquire().await;
             self.revisions().in_reader_turns(read).await
         } else {

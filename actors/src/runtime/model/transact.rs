@@ -177,8 +177,8 @@ impl CommandModel {
         let (mut reply, released) = Reply::new(permit);
         let mut lenders = Vec::with_capacity(streams.len());
         for stream in streams.iter() {
-            let erased = self.erased(stream.aggregate_type(), stream)?;
-            lenders.push(erased.lender(&shard_term, stream, &mut reply)?);
+            let dyn_type = self.dyn_type(stream.aggregate_type(), stream)?;
+            lenders.push(dyn_type.lender(&shard_term, stream, &mut reply)?);
         }
         drop(streams);
         let (reply, verdict) = TransactionReply::new(reply);

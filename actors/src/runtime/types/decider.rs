@@ -9,7 +9,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::sync::SemaphorePermit;
 
-use super::erased::malformed;
+use super::dyn_type::malformed;
 use super::{CommandSchemas, SchemaError, TypeRegistry};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Guard, GuardError};

@@ -26,7 +26,7 @@ impl TypeRegistry {
         F: Future<Output = Result<Option<Box<RawValue>>, E>>,
     {
         let mut states = States::new();
-        let known = self.erased(source.aggregate_type());
+        let known = self.dyn_type(source.aggregate_type());
         while let Some(known) = known.filter(|_| guard::applies_to(delivery))
             && let Err(GuardError(stop)) = known.guard(&Guard {
                 source,

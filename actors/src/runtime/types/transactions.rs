@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 pub use self::list::{ListItem, list_items};
 pub(crate) use self::reordered::is_reordered;
 use super::description::text;
-use super::erased::malformed;
+use super::dyn_type::malformed;
 use super::validation::{CommandSchemas, Sender};
-use super::{ErasedType, PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, variants};
+use super::{DynType, PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, variants};
 use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure};
@@ -155,7 +155,7 @@ impl Registered {
 }
 
 /// The aggregate type of each participant, in the same order as the participants.
-pub(crate) struct ParticipantTypes(pub(crate) Vec<Arc<ErasedType>>);
+pub(crate) struct ParticipantTypes(pub(crate) Vec<Arc<DynType>>);
 
 impl Schemas for ParticipantTypes {
     fn has(&self, participant: usize, name: &str) -> bool {
@@ -382,7 +382,7 @@ impl TypeRegistry {
     fn types_of(&self, streams: &[StreamName]) -> Option<ParticipantTypes> {
         let types = streams
             .iter()
-            .map(|it| self.erased(it.aggregate_type()).cloned());
+            .map(|it| self.dyn_type(it.aggregate_type()).cloned());
         types.collect::<Option<Vec<_>>>().map(ParticipantTypes)
     }
 

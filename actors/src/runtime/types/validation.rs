@@ -73,7 +73,7 @@ impl TypeRegistry {
         command: &str,
         body: &[u8],
     ) -> Result<(), Failure> {
-        let known = self.erased(aggregate_type);
+        let known = self.dyn_type(aggregate_type);
         known.map_or(Ok(()), |it| it.check_schema(command, body, Sender::Program))
     }
 
@@ -82,7 +82,7 @@ impl TypeRegistry {
     #[doc(hidden)]
     #[must_use]
     pub fn has_hidden_field(&self, aggregate_type: &str, command: &str, body: &[u8]) -> bool {
-        self.erased(aggregate_type).is_some_and(|known| {
+        self.dyn_type(aggregate_type).is_some_and(|known| {
             let is_valid = |sender| known.check_schema(command, body, sender).is_ok();
             !is_valid(Sender::Client) && is_valid(Sender::Program)
         })

@@ -116,7 +116,7 @@ impl World {
     ) -> Result<(), TransactionError<T::Rejection>> {
         let mut copies = self.copy(streams, cause);
         let types = streams.iter().map(StreamName::aggregate_type);
-        let types = types.filter_map(|name| self.types.get(name)?.registry().erased(name));
+        let types = types.filter_map(|name| self.types.get(name)?.registry().dyn_type(name));
         let schemas = ParticipantTypes(types.cloned().collect());
         let mut tx = Tx::new(streams, &mut copies);
         tx.enforce(&schemas);

@@ -47,8 +47,8 @@ use crate::docs::openapi;
 use crate::metrics::HttpMetrics;
 use crate::request::buffers::Buffers;
 use crate::request::callers::Callers;
+use crate::request::justifications::Justifications;
 use crate::request::limits::HttpLimits;
-use crate::request::reasons::Reasons;
 use crate::response::{Reply, json};
 
 /// What the HTTP layer serves.
@@ -285,7 +285,7 @@ impl App {
 #[derive(Debug)]
 pub struct Served {
     revision: u64,
-    pub(crate) reasons: Reasons,
+    pub(crate) justifications: Justifications,
     /// The key column of each view.
     pub(crate) view_keys: BTreeMap<&'static str, String>,
     /// The links of each view: name and target.
@@ -329,7 +329,7 @@ impl Served {
         Self {
             contracts: Arc::clone(types.contracts()),
             revision,
-            reasons: Reasons::new(types),
+            justifications: Justifications::new(types),
             view_keys: view_keys.collect(),
             view_links: view_links.collect(),
             views: views.to_vec(),

@@ -72,7 +72,7 @@ pub(super) fn parameters<const N: usize>(parts: &Parts) -> Result<[&str; N], Pro
     let rules = rules.ok_or_else(|| {
         Problem::new(
             Code::Internal,
-            "the request reached its handler without passing admission",
+            "the request reached its handler without passing screening",
         )
     })?;
     Ok(rules.parameters(parts.uri.path()))

@@ -88,7 +88,7 @@ async fn list(State(app): AppState, _: NoQuery) -> Answered {
     rendered(&InboxList { inboxes })
 }
 
-/// Whether admission may let a request through without a token or a principal, because the handler will check
+/// Whether screening may let a request through without a token or a principal, because the handler will check
 /// its signature.
 pub(crate) fn checks_signature(app: &App, rules: &Rules, parts: &Parts) -> bool {
     if rules.permission != Permission::Inbox {

@@ -1,4 +1,4 @@
-//! What admission enforces for an endpoint: the caller's permission and the node's role.
+//! What screening enforces for an endpoint: the caller's permission and the node's role.
 
 use std::time::Duration;
 

@@ -20,11 +20,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinHandle;
 
-use super::admission::too_many_connections;
 use super::connection::serve_connection;
 use super::guard::Socket;
 use super::mounts::Mounts;
 use super::query_handler::SiteQueryHandler;
+use super::screening::too_many_connections;
 use super::service::Site;
 use super::tls::{self, Protocol};
 use crate::api::app::App;

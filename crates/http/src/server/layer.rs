@@ -22,9 +22,9 @@ use phalanx_base::telemetry::activity::is_observed;
 use phalanx_cluster::remote::queries::QueryTarget;
 use phalanx_cluster::routing::removed;
 
-use super::admission::admit;
 use super::guard::REFUSED;
 use super::pieces::Pieces;
+use super::screening::screen;
 use super::spans;
 use crate::api::access::{self, audit};
 use crate::api::app::App;
@@ -86,7 +86,7 @@ pub(super) async fn serve(
             // The forwarding member has already admitted the request.
             query_proxy::check_forwardable(rules.role)?;
         } else if !is_refused(&parts) && !query_proxy::is_in_process(&parts) {
-            admit(app, &connection, rules, &mut parts).await?;
+            screen(app, &connection, rules, &mut parts).await?;
         }
         let mut content = Bytes::new();
         if route

@@ -1,4 +1,4 @@
-//! The in-process API. It runs the endpoints' code without the admission checks.
+//! The in-process API. It runs the endpoints' code without the screening checks.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -201,10 +201,10 @@ impl LocalApi {
         let since = std::time::Instant::now();
         mode::require_serving(app)?;
         self.require_type(stream.aggregate_type()).await?;
-        if let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) {
+        if let Some(justifications) = app.served().justifications.of(stream.aggregate_type()) {
             if !after.is_empty() {
-                reasons.admit_after_write();
-            } else if let Err(problem) = reasons.admit(justification, None) {
+                justifications.admit_after_write();
+            } else if let Err(problem) = justifications.admit(justification, None) {
                 return Err(unless_behind(app, since, problem).await);
             }
         }

@@ -1,4 +1,4 @@
-//! Builds the axum router from the declared endpoints, each behind the admission layer.
+//! Builds the axum router from the declared endpoints, each behind the screening layer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use http::header::ALLOW;
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
 
-use super::admission::violation;
 use super::layer::{self, Route};
+use super::screening::violation;
 use crate::api::aggregates::{command, state};
 use crate::api::app::App;
 use crate::api::extract::{AppState, Connection};

@@ -16,9 +16,9 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 use tower_service::Service as _;
 
-use super::admission::admit;
 use super::layer::Route;
 use super::mounts::Mounts;
+use super::screening::screen;
 use super::{router, spans};
 use crate::api::access::claims::lookup::ClaimLookups;
 use crate::api::aggregates::{command, state, transaction};
@@ -126,7 +126,7 @@ async fn answer(
     body: &mut Incoming,
 ) -> Answered {
     let app = &*route.app;
-    admit(app, connection, &route.rules, parts).await?;
+    screen(app, connection, &route.rules, parts).await?;
     if let Some(name) = transaction_name(parts) {
         // Boxed, to keep the future small for commands.
         return transaction::answer_named(app, connection, parts, name, body)

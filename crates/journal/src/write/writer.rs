@@ -3,7 +3,7 @@
 //!
 //! The main thread *writes* a batch to the write-ahead log and the tables, *syncs* it, advances
 //! the high-water mark and reports completion. Work that arrives meanwhile forms the next batch.
-//! During a slow sync, a standby thread takes over writing; the syncing thread continues until
+//! During a slow sync, a stand-in thread takes over writing; the syncing thread continues until
 //! everything written is synced. Keeping both threads active all the time would shrink batches and make
 //! each command about 10 % more expensive.
 //!
@@ -42,15 +42,15 @@ const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to retry a write that RocksDB rejects because the disk has no space for table files.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Once a sync takes this long, the standby thread takes over writing.
+/// Once a sync takes this long, the stand-in thread takes over writing.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(10);
 /// Replaces `SLOW_SYNC_THRESHOLD` while a reader, such as an aggregate that is loading, waits for the index. The
-/// standby thread can write index rows during a sync, so it should take over sooner.
+/// stand-in thread can write index rows during a sync, so it should take over sooner.
 const URGENT_SYNC_THRESHOLD: Duration = Duration::from_millis(1);
 /// How long the urgent threshold applies after a reader begins waiting for the index.
 const URGENT_PERIOD: Duration = Duration::from_millis(200);
-/// After a sync, the standby thread keeps polling this long before it sleeps.
-const STANDBY_PERIOD: Duration = Duration::from_millis(20);
+/// After a sync, the stand-in thread keeps polling this long before it sleeps.
+const STAND_IN_PERIOD: Duration = Duration::from_millis(20);
 
 /// A write that awaits its fsync.
 struct Pending {
@@ -63,7 +63,7 @@ struct Pending {
     done: Done,
 }
 
-/// The state needed for writing. Only the thread that holds its mutex, main or standby, may write.
+/// The state needed for writing. Only the thread that holds its mutex, main or stand-in, may write.
 struct Writing {
     taken: Taken,
     batch: Batch,
@@ -79,8 +79,8 @@ struct Written {
     pending: Vec<Pending>,
     /// When the current sync began.
     syncing: Option<Instant>,
-    /// Whether the standby thread has stopped polling, and must be woken when a sync begins.
-    standby_asleep: bool,
+    /// Whether the stand-in thread has stopped polling, and must be woken when a sync begins.
+    stand_in_asleep: bool,
     /// Whether the main writer thread has ended.
     ended: bool,
 }
@@ -91,8 +91,8 @@ pub(crate) struct Writer {
     written: Mutex<Written>,
     /// Notified when syncing ends.
     idle: Condvar,
-    /// Wakes the sleeping standby thread when a sync begins or the writer ends.
-    wake_standby: Condvar,
+    /// Wakes the sleeping stand-in thread when a sync begins or the writer ends.
+    wake_stand_in: Condvar,
     mark: MarkWriter,
     failed: AtomicBool,
 }
@@ -109,7 +109,7 @@ impl Writer {
             }),
             written: Mutex::default(),
             idle: Condvar::new(),
-            wake_standby: Condvar::new(),
+            wake_stand_in: Condvar::new(),
             mark: MarkWriter::new(marks),
             failed: AtomicBool::new(false),
         }
@@ -120,11 +120,11 @@ impl Writer {
         self.look_for_space(shared);
         while self.run_once(shared, None) {}
         self.written.lock().ended = true;
-        self.wake_standby.notify_one();
+        self.wake_stand_in.notify_one();
     }
 
-    /// The standby thread: writes during slow syncs.
-    pub(crate) fn run_standby(&self, shared: &Shared) {
+    /// The stand-in thread: writes during slow syncs.
+    pub(crate) fn run_stand_in(&self, shared: &Shared) {
         while self.wait_for_long_sync(shared) && self.run_once(shared, Some(URGENT_SYNC_THRESHOLD))
         {
         }
@@ -148,14 +148,14 @@ impl Writer {
                     return true;
                 }
                 last_seen = now;
-                self.wake_standby.wait_for(&mut written, left);
-            } else if now.duration_since(last_seen) < STANDBY_PERIOD {
+                self.wake_stand_in.wait_for(&mut written, left);
+            } else if now.duration_since(last_seen) < STAND_IN_PERIOD {
                 // Polling costs less than a wake-up for each sync.
-                self.wake_standby.wait_for(&mut written, long);
+                self.wake_stand_in.wait_for(&mut written, long);
             } else {
-                written.standby_asleep = true;
-                self.wake_standby.wait(&mut written);
-                written.standby_asleep = false;
+                written.stand_in_asleep = true;
+                self.wake_stand_in.wait(&mut written);
+                written.stand_in_asleep = false;
                 last_seen = Instant::now();
             }
         }
@@ -366,8 +366,8 @@ impl Writer {
             return false;
         }
         written.syncing = Some(Instant::now());
-        if written.standby_asleep {
-            self.wake_standby.notify_one();
+        if written.stand_in_asleep {
+            self.wake_stand_in.notify_one();
         }
         true
     }
@@ -524,7 +524,7 @@ impl Writer {
         let mut written = self.written.lock();
         (written.ended, written.syncing) = (true, None);
         self.idle.notify_all();
-        self.wake_standby.notify_all();
+        self.wake_stand_in.notify_all();
     }
 
     /// Flushes everything, so that the next start needs no recovery. The threads must have ended.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::standby::PolledMetadata;
+use super::polling::PolledMetadata;
 use crate::pipeline::work::LoanWork;
 use crate::query::views::Shared;
 use crate::state::build::Build;

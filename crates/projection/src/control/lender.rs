@@ -2,10 +2,10 @@
 //! node is the database's writer.
 //!
 //! ```text
-//! standby --offer--> writer --loan--> standby, now a holder --rows, offsets and a report--> database --report--> writer
+//! non-writer --offer--> writer --loan--> non-writer, now a holder --rows, offsets and a report--> database --report--> writer
 //! ```
 //!
-//! A *standby* here is any non-writer node. A *loan* delegates shards of a view build to standbys, which are then
+//! A *loan* delegates shards of a view build to non-writers, which are then
 //! called *holders*. Holders only project events. Before any other operation on the build, the writer's supervisor
 //! takes the shards back, so swaps, purges, retries and deployments work as they do with one node. Afterwards this
 //! module delegates the shards again.
@@ -173,13 +173,13 @@ impl Lender {
                     .excluded
                     .contains_key(&(entry.name, offer.node.clone()))
         };
-        let mut standbys: Vec<(&SessionId, &Offer)> =
+        let mut non_writers: Vec<(&SessionId, &Offer)> =
             offers.iter().filter(|(_, it)| can_fill(it)).collect();
-        standbys.sort_by_key(|(_, it)| &it.node);
+        non_writers.sort_by_key(|(_, it)| &it.node);
         let mut replicas = vec![&own.replicas];
-        replicas.extend(standbys.iter().map(|(_, it)| &it.replicas));
+        replicas.extend(non_writers.iter().map(|(_, it)| &it.replicas));
         let shares = assign(self.shared.shards, &replicas).into_iter().skip(1);
-        let holders: Vec<Holder> = (standbys.into_iter().zip(shares))
+        let holders: Vec<Holder> = (non_writers.into_iter().zip(shares))
             .filter(|(_, shards)| !shards.is_empty())
             .map(|((session, offer), shards)| Holder {
                 node: offer.node.clone(),

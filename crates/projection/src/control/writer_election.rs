@@ -1,5 +1,5 @@
 //! Elects the node that writes a shared read-model database, and runs this node as writer or
-//! standby.
+//! non-writer.
 //!
 //! ```text
 //!            the lock is free                     the session breaks, a transaction fails
@@ -8,7 +8,7 @@
 //!   '--> away: the database cannot be read; retried with exponential backoff
 //! ```
 //!
-//! A standby (here: any node other than the writer) polls the views' offsets. It polls often while a query is waiting
+//! A non-writer polls the views' offsets. It polls often while a query is waiting
 //! for a position, and rarely otherwise. All waiting queries share one poll. A notification per commit would avoid
 //! polling, but PostgreSQL serializes all commits that notify, and a lost notification would still need a poll.
 //!
@@ -30,8 +30,8 @@ use tokio::time::Instant;
 use super::borrower::Borrower;
 use super::history_check::HistoryCheck;
 use super::lender::Lender;
+use super::polling::{PolledMetadata, poll_metadata};
 use super::purge::Purger;
-use super::standby::{PolledMetadata, poll_metadata};
 use crate::pipeline::plan::Planned;
 use crate::pipeline::work::Control;
 use crate::query::views::Shared;
@@ -75,7 +75,7 @@ pub trait Membership: Debug + Send + Sync {
     fn has_cluster(&self) -> bool;
 }
 
-/// Competes for the writer lock and switches this node between writer and standby.
+/// Competes for the writer lock and switches this node between writer and non-writer.
 pub(crate) struct WriterElection {
     shared: Arc<Shared>,
     connector: Connector,

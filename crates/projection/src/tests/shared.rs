@@ -1,4 +1,4 @@
-//! One PostgreSQL database for several nodes: writer election, standby reads and outages.
+//! One PostgreSQL database for several nodes: writer election, reads at non-writers and outages.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

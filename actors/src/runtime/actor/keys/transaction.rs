@@ -216,7 +216,7 @@ fn render_events(term: &ShardTerm, record: &Record, result: &mut Accepted) -> Re
     let view = RecordView::open(&record.bytes).map_err(unreadable)?;
     let types = term.services().types();
     let kind = record.stream.aggregate_type();
-    let events = match types.as_ref().and_then(|types| types.erased(kind)) {
+    let events = match types.as_ref().and_then(|types| types.dyn_type(kind)) {
         Some(erased) => erased.replayed_events(&view, record.flags & FLAG_REPRESENTATION != 0)?,
         None => nameless_views(record),
     };

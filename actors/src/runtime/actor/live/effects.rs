@@ -33,7 +33,7 @@ pub(super) fn checked_effects(
             // A deployment may have replaced the target's code since the decision.
             let checked = check_targets(types, rules.module_code(), source, list, |index, kind| {
                 known_valid.contains(&index)
-                    && (types.erased(kind))
+                    && (types.dyn_type(kind))
                         .is_some_and(|it| it.rules.revision() == rules.revision())
             });
             if has_returned && let Err(failure) = &checked {
@@ -102,7 +102,7 @@ fn deliverable(
             return Err((*event, EffectError::UnknownCall(name.to_owned())));
         }
         let kind = delivery.target.aggregate_type();
-        if services.types().is_some_and(|t| t.erased(kind).is_none()) {
+        if services.types().is_some_and(|t| t.dyn_type(kind).is_none()) {
             return Err((*event, EffectError::UnknownTarget(kind.to_owned())));
         }
     }

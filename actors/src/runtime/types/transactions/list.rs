@@ -11,7 +11,7 @@ use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::{Aborted, AnyCommand, InvalidTransaction, malformed};
 use crate::api::transaction::{Abort, MAX_ITEMS, Participants, Refused, Tx, stream_name};
 use crate::format::variant::{self, brief};
-use crate::runtime::types::{ErasedType, Sender, TypeRegistry, erased, unknown_type};
+use crate::runtime::types::{DynType, Sender, TypeRegistry, dyn_type, unknown_type};
 
 /// One item of a client's transaction: a command, a condition (`if_match`), or both.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ struct Step {
 /// # Errors
 /// When the body is not a list of 1 to 100 items, or an id is invalid.
 pub fn list_items(body: &[u8]) -> Result<Vec<ListItem>, InvalidTransaction> {
-    let ListBody { commands } = variant::parse_object(body).map_err(erased::malformed)?;
+    let ListBody { commands } = variant::parse_object(body).map_err(dyn_type::malformed)?;
     let count = commands.len();
     if !(1..=MAX_ITEMS).contains(&count) {
         let detail = format!("a transaction must have 1 to {MAX_ITEMS} items, not {count}");
@@ -72,7 +72,7 @@ fn item(index: usize, text: &RawValue) -> Result<ListItem, InvalidTransaction> {
         return Err(refuse(malformed("", "an item must be a JSON object")));
     }
     let item: ItemBody = variant::parse_object(text.get().as_bytes())
-        .map_err(|mismatch| refuse(erased::malformed(mismatch)))?;
+        .map_err(|mismatch| refuse(dyn_type::malformed(mismatch)))?;
     if item.command.is_none() && item.body.is_some() {
         return Err(refuse(malformed("/body", "`body` needs a `command`")));
     }
@@ -165,7 +165,7 @@ impl TypeRegistry {
         &self,
         index: usize,
         stream: &StreamName,
-    ) -> Result<&ErasedType, InvalidTransaction> {
+    ) -> Result<&DynType, InvalidTransaction> {
         let name = stream.aggregate_type();
         match self.types.get(name) {
             Some((_, known)) => Ok(&**known),

@@ -1,6 +1,6 @@
 //! Enforces a caller's rate limit and its share of the node's capacity.
 //!
-//! A request is charged on admission, and refunded if it was an idempotent replay.
+//! A request is charged on screening, and refunded if it was an idempotent replay.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

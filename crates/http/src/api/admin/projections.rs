@@ -142,7 +142,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// Describes the `node` query parameter. Request admission removes the parameter before the handler runs.
+/// Describes the `node` query parameter. Request screening removes the parameter before the handler runs.
 fn node() -> Value {
     let description = "The member whose read models to use. By default this node or, if it has none, a \
         member with read models.";

@@ -199,12 +199,12 @@ fn justify(
 ) -> Result<Option<Position>, Problem> {
     mode::require_serving(app)?;
     let served = app.served();
-    let Some(reasons) = served.reasons.of(stream.aggregate_type()) else {
+    let Some(justifications) = served.justifications.of(stream.aggregate_type()) else {
         let detail = "this node has no such aggregate type";
         return Err(Problem::new(Code::UnknownAggregateType, detail));
     };
     let Some(after) = after else {
-        let admitted = reasons.admit(justification, caller).map(|()| None);
+        let admitted = justifications.admit(justification, caller).map(|()| None);
         return admitted.map_err(|problem| with_way_to_read(app, stream, problem));
     };
     let position: Position = after.parse().map_err(|_| {
@@ -221,7 +221,7 @@ fn justify(
         ));
     };
     if app.after_write.window().is_none() {
-        reasons.admit_after_write();
+        justifications.admit_after_write();
     }
     Ok(Some(position))
 }
@@ -237,20 +237,22 @@ async fn justify_by_write(
     let within = app.limits.answer_within();
     let is_timely = app.after_write.admits(&app.router, view, within).await?;
     let served = app.served();
-    let reasons = served.reasons.of(view.stream.aggregate_type());
-    let (Some(window), Some(reasons)) = (app.after_write.window(), reasons) else {
+    let justifications = served.justifications.of(view.stream.aggregate_type());
+    let (Some(window), Some(justifications)) = (app.after_write.window(), justifications) else {
         return Ok(());
     };
     if is_timely {
-        reasons.admit_after_write();
+        justifications.admit_after_write();
         return Ok(());
     }
-    reasons.admit(justification, caller).map_err(|problem| {
-        with_way_to_read(app, &view.stream, problem).and(&format!(
-            "`after=` justifies a read only within {} s of the aggregate's last write",
-            window.as_secs()
-        ))
-    })
+    justifications
+        .admit(justification, caller)
+        .map_err(|problem| {
+            with_way_to_read(app, &view.stream, problem).and(&format!(
+                "`after=` justifies a read only within {} s of the aggregate's last write",
+                window.as_secs()
+            ))
+        })
 }
 
 /// Tells a caller who gave no justification where the aggregate's row is, or else what the type could declare.
@@ -321,8 +323,8 @@ pub(super) async fn after_command(
     if number == 0 {
         return Ok(None);
     }
-    if let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) {
-        reasons.admit_after_write();
+    if let Some(justifications) = app.served().justifications.of(stream.aggregate_type()) {
+        justifications.admit_after_write();
     }
     let (view, _) = fresh(app, stream, Some(audience), None).await?;
     if view.sequence_number == number {

@@ -1,4 +1,4 @@
-//! The middleware around an application's handlers. It runs the same admission checks as for built-in routes, and
+//! The middleware around an application's handlers. It runs the same screening checks as for built-in routes, and
 //! limits how many handlers run at once and for how long.
 
 use std::collections::HashMap;
@@ -31,12 +31,12 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, reply};
 use crate::routes::{NodeRole, Permission, Rules};
-use crate::server::admission::admit;
 use crate::server::layer::{Handled, Route, collect};
 use crate::server::local::track_commands;
+use crate::server::screening::screen;
 use crate::server::spans;
 
-/// The admission state of one route prefix.
+/// The screening state of one route prefix.
 #[derive(Debug)]
 pub(super) struct Gate {
     pub(super) app: Arc<App>,
@@ -176,7 +176,7 @@ impl Gate {
         next: Next,
     ) -> Result<Handled, Box<Problem>> {
         let app = &*self.app;
-        admit(app, connection, rules, parts).await?;
+        screen(app, connection, rules, parts).await?;
         if parts.method == Method::OPTIONS {
             // `OPTIONS` is admitted without a token, so it must not reach a handler.
             let options = reply(StatusCode::NO_CONTENT, Bytes::new());

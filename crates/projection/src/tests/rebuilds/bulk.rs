@@ -438,11 +438,12 @@ async fn a_rebuild_is_lent_only_once_it_is_no_longer_far_behind() {
     gate.close_at(0);
     views.rebuild("entries").await.unwrap();
     let options = ProjectionOptions {
-        node: "standby".to_owned(),
+        node: "non-writer".to_owned(),
         ..world.options()
     };
-    let standby = Projections::start_on(NodeOptions::default(), &registry, options, world.deps());
-    let standby = standby.await.unwrap();
+    let non_writer =
+        Projections::start_on(NodeOptions::default(), &registry, options, world.deps());
+    let non_writer = non_writer.await.unwrap();
     let (entry, new) = (
         views.0.entries.get("entries").unwrap(),
         next(views, "entries"),
@@ -459,6 +460,6 @@ async fn a_rebuild_is_lent_only_once_it_is_no_longer_far_behind() {
         new.sharing.loan().is_some()
     })
     .await;
-    standby.stop().await;
+    non_writer.stop().await;
     writer.stop().await;
 }

@@ -15,7 +15,7 @@ use crate::response::problem::Problem;
 use crate::routes::{Permission, Rules};
 
 /// Runs the checks that precede every handler.
-pub(super) async fn admit(
+pub(super) async fn screen(
     app: &App,
     connection: &ConnectionState,
     rules: &Rules,

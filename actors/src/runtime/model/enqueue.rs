@@ -14,7 +14,7 @@ use crate::runtime::admission::{Access, Permit};
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard::ShardHandle;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
-use crate::runtime::types::{AnswerReceiver, ErasedType, unknown_type};
+use crate::runtime::types::{AnswerReceiver, DynType, unknown_type};
 
 /// How long a request waits for passivation to make room.
 const PASSIVATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ fn enforces_uniqueness(stream: &StreamName) -> bool {
 /// A request that may enter its aggregate's mailbox.
 pub(super) struct Admitted<'a> {
     shard_term: Arc<ShardTerm>,
-    erased: Cow<'a, Arc<ErasedType>>,
+    dyn_type: Cow<'a, Arc<DynType>>,
     reply: Reply,
     receiver: AnswerReceiver,
     /// Held until the request is in the mailbox, so later ones cannot overtake it.
@@ -41,9 +41,9 @@ impl Admitted<'_> {
     /// Calls `enter` to put the request in the mailbox. Returns the receiver of its answer, and the `ShardTerm`.
     pub(super) fn enter(
         self,
-        enter: impl FnOnce(&ErasedType, &Arc<ShardTerm>, Reply),
+        enter: impl FnOnce(&DynType, &Arc<ShardTerm>, Reply),
     ) -> (AnswerReceiver, Arc<ShardTerm>) {
-        enter(&self.erased, &self.shard_term, self.reply);
+        enter(&self.dyn_type, &self.shard_term, self.reply);
         (self.receiver, self.shard_term)
     }
 }
@@ -82,7 +82,7 @@ impl CommandModel {
         bytes: usize,
         access: Access,
     ) -> Result<Admitted<'_>, Failure> {
-        let erased = self.erased(kind, stream).map_err(|failure| {
+        let dyn_type = self.dyn_type(kind, stream).map_err(|failure| {
             // If the shard is sealed or on standby, report that instead of the failed type lookup. A standby may lack
             // the types of the cluster that it copies.
             let serving = self.serving(stream).ok();
@@ -99,7 +99,7 @@ impl CommandModel {
         let (reply, receiver) = Reply::new(permit);
         Ok(Admitted {
             shard_term,
-            erased,
+            dyn_type,
             reply,
             receiver,
             _turn: turn,
@@ -177,30 +177,30 @@ impl CommandModel {
 
     /// Looks up an aggregate type's code. Except for hidden types, fails until the code has been checked against
     /// the shapes of the stored events.
-    pub(super) fn erased(
+    pub(super) fn dyn_type(
         &self,
         name: &str,
         stream: &StreamName,
-    ) -> Result<Cow<'_, Arc<ErasedType>>, Failure> {
-        let erased = match self.0.types.erased(name) {
-            Some(erased) => Cow::Borrowed(erased),
+    ) -> Result<Cow<'_, Arc<DynType>>, Failure> {
+        let dyn_type = match self.0.types.dyn_type(name) {
+            Some(dyn_type) => Cow::Borrowed(dyn_type),
             None => Cow::Owned(self.deployed(name, stream)?),
         };
         if !hidden::is_hidden(name) {
             self.0.types.shapes().check()?;
         }
-        Ok(erased)
+        Ok(dyn_type)
     }
 
-    /// Looks up the code of a module's type for [`Self::erased`]. This must run on the shard's leader, because only the
+    /// Looks up the code of a module's type for [`Self::dyn_type`]. This must run on the shard's leader, because only the
     /// leader knows which module revision the shard requires.
-    fn deployed(&self, name: &str, stream: &StreamName) -> Result<Arc<ErasedType>, Failure> {
+    fn deployed(&self, name: &str, stream: &StreamName) -> Result<Arc<DynType>, Failure> {
         let serving = self.serving(stream);
         if let Ok((_, term)) = &serving {
             term.check_revision()?;
         }
-        match self.current_types().erased(name) {
-            Some(erased) => serving.map(|_| Arc::clone(erased)),
+        match self.current_types().dyn_type(name) {
+            Some(dyn_type) => serving.map(|_| Arc::clone(dyn_type)),
             None if self.revisions().is_followed() => {
                 Err(serving.err().unwrap_or_else(|| unknown_type(name)))
             }

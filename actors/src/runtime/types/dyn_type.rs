@@ -41,7 +41,7 @@ use crate::runtime::types::decider::Decider;
 type PastState = (StateView, Arc<SharedState>);
 
 #[derive(Debug)]
-pub(crate) struct ErasedType {
+pub(crate) struct DynType {
     pub(crate) rules: Arc<dyn Decider>,
     commands: Vec<String>,
     events: Vec<String>,
@@ -50,7 +50,7 @@ pub(crate) struct ErasedType {
     metrics: Arc<CommandMetrics>,
 }
 
-impl ErasedType {
+impl DynType {
     pub(crate) fn new(rules: Arc<dyn Decider>, description: &TypeDescription) -> Self {
         let names = |variants: &[VariantDescription]| {
             variants

@@ -22,38 +22,38 @@ pub(crate) const AFTER_WRITE: &str = "after-write";
 
 /// The justifications of all aggregate types.
 #[derive(Debug)]
-pub(crate) struct Reasons(Vec<TypeReasons>);
+pub(crate) struct Justifications(Vec<TypeJustifications>);
 
 #[derive(Debug)]
-pub(crate) struct TypeReasons {
+pub(crate) struct TypeJustifications {
     aggregate_type: &'static str,
     after_write: Counter,
-    declared: Vec<Reason>,
+    declared: Vec<Declared>,
     /// The declared justifications, as listed in the `justifications` field of error responses.
     listed: Value,
     views: Value,
 }
 
 #[derive(Debug)]
-struct Reason {
+struct Declared {
     declared: Justification,
     used: Counter,
     limit: SharedRate,
 }
 
-impl Reasons {
+impl Justifications {
     pub(crate) fn new(types: &TypeRegistry) -> Self {
-        Self(types.iter().map(TypeReasons::new).collect())
+        Self(types.iter().map(TypeJustifications::new).collect())
     }
 
-    pub(crate) fn of(&self, aggregate_type: &str) -> Option<&TypeReasons> {
+    pub(crate) fn of(&self, aggregate_type: &str) -> Option<&TypeJustifications> {
         self.0.iter().find(|t| t.aggregate_type == aggregate_type)
     }
 }
 
-impl TypeReasons {
+impl TypeJustifications {
     fn new(description: &TypeDescription) -> Self {
-        let reason = |declared: &Justification| Reason {
+        let reason = |declared: &Justification| Declared {
             declared: *declared,
             used: fresh_reads(description.name, declared.name),
             limit: SharedRate::default(),

@@ -41,7 +41,7 @@ pub(in crate::runtime::actor) struct Progress {
 type Returned = (Box<Live>, Option<Lend>);
 
 /// An aggregate that its actor has handed over to a transaction until the transaction is decided.
-pub(in crate::runtime::actor) struct Loan {
+pub(in crate::runtime::actor) struct LentState {
     live: Box<Live>,
     stream: StreamName,
     metrics: Arc<CommandMetrics>,
@@ -59,15 +59,15 @@ struct Savepoint {
 }
 
 impl Live {
-    /// Hands the aggregate over to a transaction as a `Loan`. The actor gets it back through the returned channel.
+    /// Hands the aggregate over to a transaction as a `LentState`. The actor gets it back through the returned channel.
     pub(in crate::runtime::actor) fn lend(
         self: Box<Self>,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
         occupancy: &Arc<Occupancy>,
-    ) -> (Box<Loan>, oneshot::Receiver<Returned>) {
+    ) -> (Box<LentState>, oneshot::Receiver<Returned>) {
         let (owner, returned) = oneshot::channel();
-        let loan = Box::new(Loan {
+        let lent = Box::new(LentState {
             live: self,
             stream: stream.clone(),
             metrics: Arc::clone(metrics),
@@ -75,7 +75,7 @@ impl Live {
             savepoint: None,
             owner,
         });
-        (loan, returned)
+        (lent, returned)
     }
 
     fn save(&self) -> Savepoint {
@@ -88,7 +88,7 @@ impl Live {
     }
 }
 
-impl Loan {
+impl LentState {
     pub(in crate::runtime::actor) fn stream(&self) -> &StreamName {
         &self.stream
     }
