@@ -113,7 +113,6 @@ impl From<InvalidTransaction> for Problem {
                 with_index(Self::new(Code::InvalidId, detail), index)
             }
             InvalidTransaction::Failed { index, failure } => with_index(failure.into(), index),
-            other => Self::new(Code::MalformedBody, other.to_string()),
         }
     }
 }

@@ -93,7 +93,7 @@ pub(super) fn encode(answer: &TransactionAnswer) -> Result<Weighed<'_>, WireErro
             bytes: *bytes,
             limit: *limit,
         },
-        TransactionAnswer::Invalid(invalid) => of_invalid(invalid)?,
+        TransactionAnswer::Invalid(invalid) => of_invalid(invalid),
         TransactionAnswer::Failed(failure) => return Ok(of_failure(failure)),
         _ => return Err(WireError::Impossible { what: "answer" }),
     };
@@ -126,8 +126,8 @@ fn of_cause(answer: &Answer) -> Result<Cause<'_>, WireError> {
     }
 }
 
-fn of_invalid(invalid: &InvalidTransaction) -> Result<Outcome<'_>, WireError> {
-    Ok(match invalid {
+fn of_invalid(invalid: &InvalidTransaction) -> Outcome<'_> {
+    match invalid {
         InvalidTransaction::Unknown(detail) => Outcome::Unknown(detail),
         InvalidTransaction::CrossPartition(detail) => Outcome::CrossPartition(detail),
         InvalidTransaction::InvalidId { index, detail } => Outcome::InvalidId {
@@ -138,8 +138,7 @@ fn of_invalid(invalid: &InvalidTransaction) -> Result<Outcome<'_>, WireError> {
             index: *index,
             failure: Failed::new(failure),
         },
-        _ => return Err(WireError::Impossible { what: "refusal" }),
-    })
+    }
 }
 
 pub(super) fn decode(outcome: Outcome<'_>) -> Result<TransactionAnswer, WireError> {
