@@ -7,7 +7,8 @@ use std::process::ExitCode;
 
 use phalanx_answers::modules::Reason;
 use phalanx_answers::modules::plan::DeploymentPlan;
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::Node;
@@ -36,16 +37,30 @@ pub(crate) struct Problem {
     pub(crate) detail: String,
     pub(crate) retryable: bool,
     /// Which rule refused the request, for the codes that have several.
+    #[serde(deserialize_with = "or_empty")]
     pub(crate) rejection: String,
     /// The role that the request needs, and that no member has.
+    #[serde(deserialize_with = "or_empty")]
     pub(crate) role: String,
     /// Why a deployment is refused, and what it would have changed.
+    #[serde(deserialize_with = "or_empty")]
     pub(crate) reasons: Vec<Reason>,
+    #[serde(deserialize_with = "or_empty")]
     pub(crate) plan: Option<DeploymentPlan>,
     outcome: String,
+    #[serde(deserialize_with = "or_empty")]
     pointer: String,
+    #[serde(deserialize_with = "or_empty")]
     justifications: Vec<Justification>,
+    #[serde(deserialize_with = "or_empty")]
     views: Vec<String>,
+}
+
+/// Reads a field whose name an application's rejection may use for something else.
+fn or_empty<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
+    field: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(Value::deserialize(field)?).unwrap_or_default())
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -293,6 +308,14 @@ mod tests {
             "Something new (brand-new)\n  it says\n  the request may have taken effect anyway\n\
              Next: http://n:1/problems/brand-new says what this means."
         );
+    }
+
+    #[test]
+    fn the_fields_of_a_rejection_may_have_any_type() {
+        let problem =
+            json!({"code": "command-rejected", "role": 3, "plan": "gold", "reasons": ["late"]});
+        let problem = Problem::deserialize(problem).unwrap();
+        assert_eq!(problem.code, "command-rejected");
     }
 
     #[test]
