@@ -160,7 +160,10 @@ fn a_signature_is_checked_first_and_holds_for_one_event() {
         .with_config(&section(0, directory.path()))
         .set("HTTP__PRINCIPAL_HEADER", "X-User")
         .set("HTTP__REQUIRE_PRINCIPAL", true)
-        .set("LOG__LEVEL", "info,phalanx::http=trace,phalanx::util=trace");
+        .set(
+            "LOG__LEVEL",
+            "info,phalanx::http=trace,phalanx::inbox=trace,phalanx::util=trace",
+        );
     let node = setup.start();
     let mut http = node.client();
     client::store(&mut http, &client::open("a").header("X-User", "ada"));
