@@ -15,7 +15,6 @@
 //!
 //! Invariant: results go to standard output and messages to standard error; a broken pipe is not an error.
 
-#[allow(dead_code, reason = "not every command uses it yet")]
 mod ask;
 mod backup;
 mod bench;
@@ -51,7 +50,6 @@ use phalanx_base::settings::Settings;
 use phalanx_base::util::privacy;
 use phalanx_engine::Host;
 
-use self::ask::refusal;
 use self::client::ClientOptions;
 use crate::node::NodeBuilder;
 

@@ -4,7 +4,7 @@
 //! its [`Failure`], to [`Node::finish`]. With `--json` the node's answer is printed verbatim, and the exit code is the
 //! same.
 
-pub(super) mod refusal;
+mod refusal;
 
 use std::fmt::Display;
 use std::ops::Deref;
@@ -229,7 +229,7 @@ impl Failure {
         let Self::Request(RequestError::Status { status, .. }) = self else {
             return None;
         };
-        status.split(' ').nth(1)?.parse().ok()
+        Some(status.as_u16())
     }
 
     /// Whether the request may have reached the node, although no response arrived.

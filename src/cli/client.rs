@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LINK};
-use http::{Method, Request};
+use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use tokio::time::timeout;
 use tokio_rustls::rustls;
@@ -76,11 +76,10 @@ pub(crate) enum RequestError {
         source: std::io::Error,
     },
     /// The response status is not 2xx.
-    #[error("{url} answers {status}: {text}")]
+    #[error("{url} answers HTTP/1.1 {status}: {text}")]
     Status {
         url: String,
-        /// The status line.
-        status: String,
+        status: StatusCode,
         /// The body.
         text: String,
     },
@@ -95,8 +94,7 @@ pub(crate) struct Page {
     pub(crate) headers: http::HeaderMap,
 }
 
-/// Sends `GET path` and returns the body. `time_limit` applies separately to the wait for the response headers and to
-/// each chunk of the body.
+/// Sends `GET path`, and returns the body unparsed.
 pub(crate) fn get(url: &str, path: &str, time_limit: Duration) -> Result<Vec<u8>, RequestError> {
     Ok(send(url, Method::GET, path, &[], None, time_limit)?.body)
 }
@@ -218,7 +216,7 @@ async fn exchange(
     if !head.status.is_success() {
         return Err(RequestError::Status {
             url: url.to_owned(),
-            status: format!("{:?} {}", head.version, head.status),
+            status: head.status,
             text: String::from_utf8_lossy(&body).into_owned(),
         });
     }

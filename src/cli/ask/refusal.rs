@@ -76,19 +76,6 @@ impl Problem {
     }
 }
 
-/// The request's target, which determines the advice.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Subject<'a> {
-    /// A request to this URL that does not concern subscriptions, sources or projections.
-    Node(&'a str),
-}
-
-/// Prints the error. Returns exit code 1, or 2 for an invalid URL, token or CA.
-pub(crate) fn show(error: &RequestError, subject: Subject<'_>, as_json: bool) -> ExitCode {
-    let Subject::Node(url) = subject;
-    print(error, &Node::new(url, as_json))
-}
-
 /// Prints the error. Returns exit code 1, or 2 for an invalid URL, token or CA.
 pub(super) fn print(error: &RequestError, node: &Node<'_>) -> ExitCode {
     if matches!(error, RequestError::Url { .. } | RequestError::Options(_)) {
@@ -108,16 +95,11 @@ pub(super) fn print(error: &RequestError, node: &Node<'_>) -> ExitCode {
 }
 
 /// The problem that a node answered with.
-pub(crate) fn problem(error: &RequestError) -> Option<Value> {
+fn problem(error: &RequestError) -> Option<Value> {
     let RequestError::Status { text, .. } = error else {
         return None;
     };
     serde_json::from_str(text).ok().filter(Value::is_object)
-}
-
-/// Whether a retry may succeed: there is no problem response, or it is marked retryable.
-pub(crate) fn is_retryable(error: &RequestError) -> bool {
-    problem(error).is_none_or(|problem| problem["retryable"] == true)
 }
 
 /// Renders a problem as text.

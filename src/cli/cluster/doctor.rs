@@ -2,17 +2,15 @@
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Args;
 use phalanx_http::{DoctorReport, Finding};
 use serde_json::json;
 
-use crate::cli::client::{self, NodeUrl};
-use crate::cli::{output, refusal};
+use crate::cli::ask::{Failure, Node, Report};
+use crate::cli::client::NodeUrl;
+use crate::cli::output;
 
-/// The request timeout, which is longer than the node itself waits for the other members.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_FINDINGS: u8 = 3;
 
 #[derive(Debug, Args)]
@@ -32,39 +30,23 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
+        let node = Node::new(&self.node.url, self.json);
+        node.finish(self.ask(&node))
+    }
+
+    fn ask(&self, node: &Node<'_>) -> Result<Report, Failure> {
         let mut report = loop {
-            match self.ask() {
-                Ok(report) if report.searching => {
-                    writeln!(io::stderr(), "phalanx: still searching the logs and claims").ok();
-                }
-                Ok(report) => break report,
-                Err(code) => return code,
+            let report = node.get::<DoctorReport>("/v1/doctor")?.value;
+            if !report.searching {
+                break report;
             }
+            writeln!(io::stderr(), "phalanx: still searching the logs and claims").ok();
         };
         let all = report.findings.len();
         report.findings.retain(|it| !self.ignore.contains(&it.code));
-        let text = if self.json {
-            format!("{:#}\n", json!(report))
-        } else {
-            render_verdict(&report) + &render(&report.findings, all - report.findings.len())
-        };
-        let written = output::result(text.as_bytes());
-        if report.findings.is_empty() {
-            written
-        } else {
-            ExitCode::from(EXIT_FINDINGS)
-        }
-    }
-
-    fn ask(&self) -> Result<DoctorReport, ExitCode> {
-        let url = &self.node.url;
-        let body = client::get(url, "/v1/doctor", REQUEST_TIMEOUT)
-            .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
-        serde_json::from_slice(&body).map_err(|error| {
-            output::failed(&format_args!(
-                "failed to parse the response from {url}: {error}"
-            ))
-        })
+        let text = render_verdict(&report) + &render(&report.findings, all - report.findings.len());
+        let json = format!("{:#}", json!(report));
+        Ok(Report::new(text, json).exit_if(!report.findings.is_empty(), EXIT_FINDINGS))
     }
 }
 

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use http::StatusCode;
 use phalanx_actors::metadata::MetadataBuf;
 use phalanx_answers::aggregates::AggregatePage;
 use phalanx_answers::batches::{Batch, BatchCommand, BatchResult, BatchResults, Keys, MAX_ITEMS};
@@ -265,7 +266,7 @@ impl Arguments {
         unfinished.map_or(Ok(()), |result| {
             Err(Failure::Request(RequestError::Status {
                 url: self.url.clone(),
-                status: result.status.to_string(),
+                status: StatusCode::from_u16(result.status).unwrap_or(StatusCode::BAD_GATEWAY),
                 text: result.body.to_string(),
             }))
         })

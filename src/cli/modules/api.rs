@@ -239,7 +239,7 @@ mod tests {
                 http::StatusCode::OK => Ok(()),
                 status => Err(Failure::Request(RequestError::Status {
                     url: String::new(),
-                    status: format!("HTTP/1.1 {status}"),
+                    status,
                     text: String::new(),
                 })),
             }
