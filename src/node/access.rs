@@ -35,6 +35,10 @@ impl Access {
         })
     }
 
+    pub(super) fn certificate(&self) -> Option<Arc<HttpsCertificate>> {
+        self.certificate.clone()
+    }
+
     pub(super) fn authenticator(&self) -> Option<Arc<Authenticator>> {
         self.authenticator.clone()
     }

@@ -19,7 +19,7 @@ use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_cluster::clock::ClusterClock;
 use phalanx_cluster::dispatch::Receiver;
-use phalanx_cluster::effects::{self, EffectsDeps};
+use phalanx_cluster::effects::{self, CallBreakers, EffectsDeps};
 use phalanx_cluster::listing;
 use phalanx_cluster::manager::{ClusterManager, FoundingGuard};
 use phalanx_cluster::membership::cache::MembershipCache;
@@ -83,6 +83,7 @@ pub struct Core {
     pub streams: ClusterStreams,
     /// Forwards view queries to other members, and receives theirs.
     pub queries: Queries,
+    pub(super) breakers: CallBreakers,
     /// The shards of this node.
     pub shards: Vec<ShardHandle>,
     /// This node's Raft groups. Groups are added and removed while the node runs.
@@ -217,7 +218,7 @@ impl Core {
         background.push(tasks.spawn("listing", searches));
         let surveys = phalanx_cluster::survey::serve(&routing.router, deps.journal.clone());
         background.push(tasks.spawn("survey", surveys));
-        background.extend(effects::start(
+        let (breakers, dispatchers) = effects::start(
             &settings.effects,
             EffectsDeps {
                 router: routing.router.clone(),
@@ -226,7 +227,8 @@ impl Core {
                 calls: settings.calls.clone(),
                 has_policy: settings.auth.is_on(),
             },
-        ));
+        );
+        background.extend(dispatchers);
         if routing.router.has_peers() || guard.is_some() {
             let agree = Arc::clone(&routing.manager).bootstrap(placed, consent, guard);
             background.push(tasks.spawn("bootstrap", agree));
@@ -289,6 +291,7 @@ impl Core {
             queries,
             shards: started.shards,
             groups: started.groups,
+            breakers,
             background,
         })
     }

@@ -48,6 +48,14 @@ impl Members {
         self.transport.clone()
     }
 
+    /// This node's credentials for other members, if it uses TLS.
+    pub(super) fn tls(&self) -> Option<Arc<Tls>> {
+        match &self.security {
+            Security::Tls(tls) => Some(Arc::clone(tls)),
+            Security::Plaintext => None,
+        }
+    }
+
     /// Starts accepting peer connections, unless the node is alone.
     pub(super) fn listen(self, services: Services) -> Vec<JoinHandle<()>> {
         let mut tasks = Vec::new();

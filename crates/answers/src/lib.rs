@@ -13,6 +13,7 @@ pub mod aggregates;
 pub mod backup;
 pub mod batches;
 pub mod cluster;
+pub mod doctor;
 pub mod effects;
 pub mod erasure;
 pub mod modules;

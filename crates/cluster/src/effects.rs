@@ -30,5 +30,5 @@ mod service;
 pub mod steps;
 mod undeliverable;
 
-pub use self::service::{EffectsDeps, start};
+pub use self::service::{CallBreakers, EffectsDeps, start};
 pub use self::undeliverable::shown_reason;

@@ -25,7 +25,6 @@ mod response;
 mod routes;
 mod server;
 
-pub use self::api::admin::doctor::{Doctor, DoctorReport, Finding, Reason, Verdict};
 pub use self::api::admin::health::{readiness_checks, serving_checks};
 pub use self::api::app::App;
 pub use self::api::app::HttpApp;

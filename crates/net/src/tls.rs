@@ -196,6 +196,11 @@ impl Tls {
         Credentials::new(files, &files.read()?)?.check(&member_name(node, cluster), files)
     }
 
+    /// When the certificate in use expires, in Unix seconds.
+    pub fn not_after(&self) -> u64 {
+        self.current.read().not_after
+    }
+
     fn current(&self) -> Arc<Credentials> {
         Arc::clone(&self.current.read())
     }

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::Args;
-use phalanx_http::{DoctorReport, Finding};
+use phalanx_answers::doctor::{DoctorReport, Finding};
 use serde_json::json;
 
 use crate::cli::ask::{Failure, Node, Report};

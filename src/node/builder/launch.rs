@@ -23,8 +23,10 @@ use phalanx_base::telemetry::metrics;
 use phalanx_base::timeline::Timeline;
 use phalanx_cluster::clock::ClusterClock;
 use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_doctor::Doctor;
 use phalanx_erasure::ErasureDeps;
-use phalanx_http::{Callers, Doctor, HttpApp, HttpLimits};
+use phalanx_erasure::LeftoverSearch;
+use phalanx_http::{Callers, HttpApp, HttpLimits};
 use phalanx_inbox::Inboxes;
 use phalanx_journal::Journal;
 use phalanx_modules::{EngineOptions, Modules, ModulesDeps, ViewRunner};
@@ -139,6 +141,7 @@ impl NodeBuilder {
         launch.start_unique_values();
         launch.start_erasure(&backup, &read_side, Arc::clone(&modules));
         let switch = launch.start_switch(&backup, &read_side, &modules, &access);
+        let transport_tls = members.tls();
         launch.add_tasks(members.listen(services));
         let role = launch.timeline.role();
         (launch.shapes.record_first(&launch.core.router, &role)).await;
@@ -152,10 +155,32 @@ impl NodeBuilder {
             let types = model.current_types();
             Catalog::new(&types, &views, routes.clone())
         };
-        let doctor = launch.doctor(settings_warnings, catalog.clone());
-        launch.add_tasks(access.start(&mut app.callers, catalog, launch.core.model.revisions()));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
+        let doctor = Doctor {
+            settings: Box::new(settings.clone()),
+            warnings: settings_warnings,
+            answer_within: limits.answer_within(),
+            router: launch.core.router.clone(),
+            manager: Arc::clone(&launch.core.steward),
+            queries: launch.core.queries.clone(),
+            journal: launch.journal.clone(),
+            clock: Arc::clone(&launch.clock),
+            timeline: launch.timeline.clone(),
+            differences: launch.core.model.state_differences().clone(),
+            breakers: launch.core.breakers.clone(),
+            views: read_side.handle().clone(),
+            modules: Arc::clone(&modules),
+            outbox: Arc::clone(&outbox),
+            backup: Arc::clone(&backup),
+            switch: Arc::clone(&switch),
+            leftovers: LeftoverSearch::default(),
+            authenticator: access.authenticator(),
+            catalog: Box::new(catalog.clone()),
+            transport_tls,
+            http_tls: access.certificate(),
+        };
+        launch.add_tasks(access.start(&mut app.callers, catalog, launch.core.model.revisions()));
         let mut app = phalanx_http::App::new(app, limits).with_backup(Arc::clone(&backup));
         app.outbox = Some(Arc::clone(&outbox));
         app.views = read_side.handle().clone();
@@ -469,23 +494,6 @@ impl<'a> Launch<'a> {
         self.spawn("clock-file", recording);
         let ballast = ballast::keep(data_dir, settings.journal.reserve_free_bytes);
         self.spawn("ballast", ballast);
-    }
-
-    fn doctor(
-        &self,
-        warnings: Vec<String>,
-        catalog: impl Fn() -> Catalog + Send + Sync + 'static,
-    ) -> Doctor {
-        let (journal, clock) = (self.journal.clone(), Arc::clone(&self.clock));
-        let differences = self.core.model.state_differences().clone();
-        Doctor::new(
-            self.settings,
-            warnings,
-            catalog,
-            journal,
-            clock,
-            differences,
-        )
     }
 
     fn http_app(

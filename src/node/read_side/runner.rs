@@ -15,13 +15,11 @@ use phalanx_base::settings::values::roles::Role;
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_base::util::blocking;
 use phalanx_base::util::log_throttle::LogThrottle;
-use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use phalanx_erasure::ViewStores;
 use phalanx_modules::ViewRunner;
 use phalanx_projection::{StartError, StoreReport, Views, ViewsHandle};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 use super::store::Store;
 use super::stores::Stores;
@@ -166,24 +164,8 @@ impl ReadSide {
 
     /// Asks each reachable member for the state of its views and view stores.
     async fn member_reports(&self) -> Vec<StoreReport> {
-        let since = Instant::now();
-        let query = &Query {
-            posts: false,
-            target: StoreReport::TARGET.to_owned(),
-            headers: Vec::new(),
-            is_large: false,
-            since,
-            deadline: since + REPORT_TIMEOUT,
-        };
-        let ask = |node| async move {
-            let (_, answer) = self
-                .deps
-                .queries
-                .ask(query, QueryTarget::Only(node))
-                .await
-                .ok()?;
-            serde_json::from_slice::<StoreReport>(&answer.body).ok()
-        };
+        let queries = &self.deps.queries;
+        let ask = |node| queries.get_json::<StoreReport>(node, StoreReport::TARGET, REPORT_TIMEOUT);
         let answers = join_all(self.deps.peers.peers().into_iter().map(ask)).await;
         answers.into_iter().flatten().collect()
     }

@@ -107,6 +107,12 @@ impl Calls {
         listed.collect()
     }
 
+    pub(super) fn open_longer_than(&self, limit: Duration) -> Vec<String> {
+        let providers = self.providers.lock();
+        let open = providers.iter().filter(|(_, it)| it.open_for() > limit);
+        open.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Undoes [`Self::renew`].
     pub(super) fn undo_renew(&self, effect: &PendingEffect) {
         self.renewed.lock().remove(&effect.id);

@@ -1,7 +1,7 @@
 //! Runs a dispatcher for each shard that this node leads, and answers calls about their effects.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,8 +65,21 @@ struct DispatcherLock {
     wanted: Notify,
 }
 
+/// The circuit breakers of the calls that this node runs.
+#[derive(Debug, Clone)]
+pub struct CallBreakers(Weak<Effects>);
+
+impl CallBreakers {
+    /// The calls whose breaker had been open for longer than `limit` at their last attempt.
+    #[must_use]
+    pub fn open_longer_than(&self, limit: Duration) -> Vec<String> {
+        let effects = self.0.upgrade();
+        effects.map_or_else(Vec::new, |it| it.deliverer.calls.open_longer_than(limit))
+    }
+}
+
 /// Starts one task for each shard. They run until they are aborted.
-pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>> {
+pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> (CallBreakers, Vec<JoinHandle<()>>) {
     let shards = 0..deps.router.shards();
     let router = deps.router.clone();
     let effects = Arc::new(Effects {
@@ -99,7 +112,8 @@ pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>
             router.while_leading(shard, lead).await;
         })
     };
-    shards.map(spawn).collect()
+    let breakers = CallBreakers(Arc::downgrade(&effects));
+    (breakers, shards.map(spawn).collect())
 }
 
 impl Effects {

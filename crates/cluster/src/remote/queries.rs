@@ -26,6 +26,7 @@ use phalanx_net::NodeId;
 use phalanx_net::metrics::ForwardMetrics;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
+use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -198,6 +199,27 @@ impl Queries {
         whom: QueryTarget,
     ) -> Result<(NodeId, QueryResponse), Unanswered> {
         self.ask_until(query, whom, &|_| true).await
+    }
+
+    /// Reads an internal path of one member; `None` if it does not answer with the JSON of a `T` in time.
+    pub async fn get_json<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        path: &str,
+        within: Duration,
+    ) -> Option<T> {
+        let since = Instant::now();
+        let query = Query {
+            posts: false,
+            target: path.to_owned(),
+            headers: Vec::new(),
+            is_large: false,
+            since,
+            deadline: since + within,
+        };
+        let asked = self.ask(&query, QueryTarget::Only(node));
+        let (_, answer) = Box::pin(asked).await.ok()?;
+        serde_json::from_slice(&answer.body).ok()
     }
 
     /// Like [`Self::ask`], but tries the next member if `is_usable` rejects a response. Use it only for reads.

@@ -88,7 +88,7 @@ impl HttpLimits {
 
     /// The timeout for the calls that a handler makes. It is slightly below [`Self::request_timeout`], so that the
     /// call's own timeout error reaches the client before the whole request times out.
-    pub(crate) fn answer_within(&self) -> Duration {
+    pub fn answer_within(&self) -> Duration {
         let time = self.request_timeout();
         time - (time / 10).min(Duration::from_millis(100))
     }

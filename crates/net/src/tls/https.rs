@@ -61,13 +61,17 @@ impl HttpsCertificate {
         TlsAcceptor::from(Arc::clone(&self.current.read().config))
     }
 
+    /// When the certificate in use expires, in Unix seconds; `None` if that could not be read.
+    pub fn not_after(&self) -> Option<u64> {
+        self.current.read().not_after
+    }
+
     /// Reloads changed files, until the future is dropped.
     pub async fn watch(self: Arc<Self>) {
         let [loaded, refused] = ["loaded", "refused"].map(certificate_loads);
         let mut watch = self.watch.clone();
         loop {
-            let not_after = self.current.read().not_after;
-            if let Some(not_after) = not_after {
+            if let Some(not_after) = self.not_after() {
                 certificate_expiry().set(not_after as f64);
                 if not_after < UnixTime::now().as_secs() {
                     phalanx_base::error!("the certificate in `{CERTIFICATE}` has expired");

@@ -47,7 +47,7 @@ impl Tls {
             load_error: None,
             warned: None,
         };
-        metrics::certificate_expiry().set(self.current().not_after as f64);
+        metrics::certificate_expiry().set(self.not_after() as f64);
         for outcome in ["loaded", "refused"] {
             metrics::certificate_loads(outcome).increment(0);
         }

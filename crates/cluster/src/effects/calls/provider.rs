@@ -65,6 +65,8 @@ struct State {
     in_flight: usize,
     circuits: [Circuit; 2],
     open_since: Option<Instant>,
+    /// How long the breaker had been open at the last change of this state.
+    open_for: Duration,
     /// The most recent error. It is cleared by the next attempt that does not fail.
     last_error: Option<String>,
     /// The reason for the current `Retry-After` pause.
@@ -127,6 +129,10 @@ impl Provider {
 
     pub(super) fn give_up_after(&self) -> Duration {
         Duration::from_secs(self.settings.give_up_after_s)
+    }
+
+    pub(super) fn open_for(&self) -> Duration {
+        self.state.borrow().open_for
     }
 
     pub(super) fn status(&self, has_handler: bool) -> CallStatus {
@@ -278,8 +284,8 @@ impl Provider {
             state.open_since = state
                 .is_shown_open()
                 .then(|| since.unwrap_or_else(Instant::now));
-            let open_for = state.open_since.map(|it| it.elapsed());
-            self.open_seconds.set(open_for.unwrap_or_default());
+            state.open_for = state.open_since.map(|it| it.elapsed()).unwrap_or_default();
+            self.open_seconds.set(state.open_for);
             let is_open = usize::from(state.is_shown_open());
             let values = [is_open, state.in_flight, state.waiting()];
             for (gauge, value) in self.gauges.iter().zip(values) {

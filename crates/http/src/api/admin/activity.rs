@@ -8,10 +8,7 @@ use http::StatusCode;
 use phalanx_actors::hidden;
 use phalanx_answers::cluster::{ClusterActivity, LatencyBucket, NodeActivity};
 use phalanx_cluster::protocol::QueryResponse;
-use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use phalanx_net::NodeId;
-use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
 use crate::api::Endpoint;
 use crate::api::aggregates::command;
@@ -42,11 +39,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 async fn answer(State(app): AppState, _: NoQuery) -> Answered {
     let mut others = app.manager.member_ids();
     others.retain(|node| *node != app.node_id);
-    let mut asked = Vec::new();
-    for node in &others {
-        asked.push(ask(&app, *node, MEMBER_PATH, MEMBER_TIMEOUT));
-    }
-    let answers = join_all(asked).await;
+    let queries = app.queries.as_ref();
+    let ask = |node| async move { queries?.get_json(node, MEMBER_PATH, MEMBER_TIMEOUT).await };
+    let answers = join_all(others.iter().copied().map(ask)).await;
     let mut cluster = ClusterActivity::default();
     cluster.nodes.push(own(&app));
     for (node, activity) in others.into_iter().zip(answers) {
@@ -57,27 +52,6 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
     }
     cluster.nodes.sort_by_key(|it| it.node);
     rendered(&cluster)
-}
-
-/// Queries an internal path of another member; `None` if it is unreachable.
-pub(super) async fn ask<T: DeserializeOwned>(
-    app: &App,
-    node: NodeId,
-    path: &str,
-    within: Duration,
-) -> Option<T> {
-    let since = Instant::now();
-    let query = Query {
-        posts: false,
-        target: path.to_owned(),
-        headers: Vec::new(),
-        is_large: false,
-        since,
-        deadline: since + within,
-    };
-    let asked = app.queries.as_ref()?.ask(&query, QueryTarget::Only(node));
-    let (_, answer) = Box::pin(asked).await.ok()?;
-    serde_json::from_slice(&answer.body).ok()
 }
 
 /// Answers another member's request for this node's counters. Returns `None` if `target` is a different path.
@@ -135,7 +109,7 @@ fn parse(node: NodeId, text: &str) -> NodeActivity {
 
 /// Returns a label's value from a Prometheus label list, or an empty string if the label is absent. `start` is the
 /// text before the value, such as `outcome="`.
-pub(super) fn label<'a>(labels: &'a str, start: &str) -> &'a str {
+fn label<'a>(labels: &'a str, start: &str) -> &'a str {
     let rest = labels.split_once(start).map_or("", |(_, rest)| rest);
     rest.split_once('"').map_or("", |(value, _)| value)
 }

@@ -2,49 +2,49 @@
 
 use std::time::Duration;
 
+use phalanx_answers::doctor::Finding;
 use phalanx_answers::effects::Breaker;
 use phalanx_cluster::effects::calls::status;
 use phalanx_cluster::effects::client::EffectsClient;
 use tokio::time::timeout;
 
-use super::finding::{self, Finding, unchecked};
-use super::{is_drill, is_serving, sources};
-use crate::api::app::App;
+use crate::finding::{self, unchecked};
+use crate::{Doctor, sources};
 
 const MAX_DELIVERY_LAG_S: f64 = 60.0;
 
 /// Both lists are reasons for the verdict.
 #[derive(Default)]
-pub(super) struct Work {
+pub(crate) struct Work {
     /// These are findings too, but not with `health_only`, because they need not page an operator.
-    pub(super) stuck: Vec<Finding>,
+    pub(crate) stuck: Vec<Finding>,
     /// These are never findings.
-    pub(super) slow: Vec<Finding>,
+    pub(crate) slow: Vec<Finding>,
 }
 
-pub(super) async fn check(app: &App, within: Duration) -> Work {
-    if !is_serving(app) {
+pub(crate) async fn check(doctor: &Doctor, within: Duration) -> Work {
+    if !doctor.is_serving() {
         return Work::default();
     }
     let (mut work, effects, backlog, calls) = tokio::join!(
-        Box::pin(of_subscriptions(app, within)),
-        Box::pin(of_effects(app, within)),
-        Box::pin(sources::check_backlog(app, within)),
-        Box::pin(of_calls(app, within)),
+        Box::pin(of_subscriptions(doctor, within)),
+        Box::pin(of_effects(doctor, within)),
+        Box::pin(sources::check_backlog(doctor, within)),
+        Box::pin(of_calls(doctor, within)),
     );
     work.stuck.extend([effects, backlog].concat());
     work.slow.extend(calls);
     work
 }
 
-async fn of_effects(app: &App, within: Duration) -> Vec<Finding> {
-    let router = &app.router;
+async fn of_effects(doctor: &Doctor, within: Duration) -> Vec<Finding> {
+    let router = &doctor.router;
     let counts = match (EffectsClient { router, within }).counts().await {
         Ok(counts) => counts,
         Err(failure) => return vec![unchecked("the effects", failure)],
     };
     let mut findings = Vec::new();
-    if counts.paused && !is_drill(app) {
+    if counts.paused && !doctor.is_drill() {
         findings.push(
             finding::EFFECTS_PAUSED
                 .found("effects are paused, so no saga, timer or schedule advances"),
@@ -63,8 +63,8 @@ async fn of_effects(app: &App, within: Duration) -> Vec<Finding> {
     findings
 }
 
-async fn of_calls(app: &App, within: Duration) -> Vec<Finding> {
-    let router = &app.router;
+async fn of_calls(doctor: &Doctor, within: Duration) -> Vec<Finding> {
+    let router = &doctor.router;
     let status = status::of_cluster(EffectsClient { router, within }).await;
     let mut found = Vec::new();
     for call in &status.calls {
@@ -81,12 +81,9 @@ async fn of_calls(app: &App, within: Duration) -> Vec<Finding> {
     found
 }
 
-async fn of_subscriptions(app: &App, within: Duration) -> Work {
+async fn of_subscriptions(doctor: &Doctor, within: Duration) -> Work {
     let mut work = Work::default();
-    let Some(outbox) = &app.outbox else {
-        return work;
-    };
-    let subscriptions = match timeout(within, Box::pin(outbox.operations.list(None))).await {
+    let subscriptions = match timeout(within, Box::pin(doctor.outbox.operations.list(None))).await {
         Ok(Ok(subscriptions)) => subscriptions,
         Ok(Err(error)) => {
             work.stuck.push(unchecked("the subscriptions", error));
@@ -103,7 +100,7 @@ async fn of_subscriptions(app: &App, within: Duration) -> Work {
         let found = |kind: finding::Kind, detail: String| kind.found(detail).about(name);
         if subscription.is_paused() {
             let paused = found(finding::SUBSCRIPTION_PAUSED, format!("{what} is paused"));
-            work.stuck.extend((!is_drill(app)).then_some(paused));
+            work.stuck.extend((!doctor.is_drill()).then_some(paused));
         } else if !subscription.is_breaker_closed() {
             let detail = format!("the breaker of {what} is open");
             work.slow.push(found(finding::SUBSCRIPTION_BEHIND, detail));

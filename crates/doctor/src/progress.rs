@@ -2,52 +2,50 @@
 
 use std::collections::BTreeMap;
 
+use phalanx_answers::doctor::Finding;
 use phalanx_net::NodeId;
 use phalanx_net::status::{ClusterView, MemberRole, ShardView};
 use tokio::time::timeout;
 
-use super::finding::{self, Finding, unchecked};
-use super::{has_backup, health, member, views};
-use crate::api::admin::health::readiness_checks;
-use crate::api::app::App;
+use crate::finding::{self, unchecked};
+use crate::{Doctor, Server, health, member, views};
 
 const MAX_REPLICA_LAG_ENTRIES: u64 = 10_000;
 
-pub(super) async fn check(app: &App) -> Vec<Finding> {
-    let within = health::time_limit(app);
+pub(crate) async fn check(doctor: &Doctor, server: &dyn Server) -> Vec<Finding> {
+    let within = health::time_limit(doctor);
     let (views, cluster, backup) = tokio::join!(
-        Box::pin(views::check(app, within)),
-        timeout(within, Box::pin(of_cluster(app))),
-        timeout(within, Box::pin(of_backup(app))),
+        Box::pin(views::check(doctor, server, within)),
+        timeout(within, Box::pin(of_cluster(doctor))),
+        timeout(within, Box::pin(of_backup(doctor))),
     );
     let mut found = views;
-    found.extend(of_readiness(app));
+    found.extend(of_readiness(doctor, server));
     for (what, result) in [("the replicas", cluster), ("the backup", backup)] {
         found.extend(result.unwrap_or_else(|_| vec![unchecked(what, "timed out")]));
     }
     found
 }
 
-fn of_readiness(app: &App) -> Option<Finding> {
-    let mut checks = readiness_checks(&app.router, &app.manager).into_iter();
-    let (check, why) = checks.find_map(|(check, result)| Some((check, result.err()?)))?;
+fn of_readiness(doctor: &Doctor, server: &dyn Server) -> Option<Finding> {
+    let (check, why) = server.failing_check()?;
     let detail = format!("the node is not ready ({check}): {why}");
-    Some(finding::NOT_READY.found(detail).at(app.node_id))
+    Some(finding::NOT_READY.found(detail).at(doctor.router.node_id()))
 }
 
-async fn of_backup(app: &App) -> Vec<Finding> {
-    match has_backup(app) {
-        true => Vec::from_iter(member::of_backup(app).await),
+async fn of_backup(doctor: &Doctor) -> Vec<Finding> {
+    match doctor.has_backup() {
+        true => Vec::from_iter(member::of_backup(doctor).await),
         false => Vec::new(),
     }
 }
 
-async fn of_cluster(app: &App) -> Vec<Finding> {
-    if !app.router.has_peers() {
+async fn of_cluster(doctor: &Doctor) -> Vec<Finding> {
+    if !doctor.router.has_peers() {
         return Vec::new();
     }
-    let (cluster, shards) = tokio::join!(app.manager.cluster(), app.manager.shards());
-    let reaches = |node| app.manager.reaches(node);
+    let (cluster, shards) = tokio::join!(doctor.manager.cluster(), doctor.manager.shards());
+    let reaches = |node| doctor.manager.reaches(node);
     [of_members(&cluster), of_shards(&shards, reaches)].concat()
 }
 

@@ -3,28 +3,33 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_answers::doctor::Finding;
 use phalanx_answers::projections::{
     Activity, ProjectionList, ProjectionStatus, Store, StoreRole, UnavailableView,
 };
 use phalanx_net::NodeId;
 use tokio::time::timeout;
 
-use super::finding::{self, Finding, unchecked};
-use crate::api::admin::{activity, projections};
-use crate::api::app::App;
+use crate::finding::{self, unchecked};
+use crate::{Doctor, Server};
 
 /// The internal path that members query. No route serves it to clients.
-pub(super) const MEMBER_PATH: &str = "/members/views";
+pub(crate) const MEMBER_PATH: &str = "/members/views";
 const MAX_LAG_S: f64 = 10.0;
 
-pub(super) async fn check(app: &App, within: Duration) -> Vec<Finding> {
-    let members = super::member_ids(app).into_iter();
-    let found = join_all(members.map(|node| of_member(app, node, within)));
+pub(crate) async fn check(doctor: &Doctor, server: &dyn Server, within: Duration) -> Vec<Finding> {
+    let members = doctor.member_ids().into_iter();
+    let found = join_all(members.map(|node| of_member(doctor, server, node, within)));
     found.await.concat()
 }
 
-async fn of_member(app: &App, node: NodeId, within: Duration) -> Vec<Finding> {
-    let found = match timeout(within, Box::pin(ask(app, node, within))).await {
+async fn of_member(
+    doctor: &Doctor,
+    server: &dyn Server,
+    node: NodeId,
+    within: Duration,
+) -> Vec<Finding> {
+    let found = match timeout(within, Box::pin(ask(doctor, server, node, within))).await {
         Ok(Some(listing)) => of_listing(&listing),
         // The member is down, which the health checks report.
         Ok(None) => Vec::new(),
@@ -33,11 +38,16 @@ async fn of_member(app: &App, node: NodeId, within: Duration) -> Vec<Finding> {
     found.into_iter().map(|it| it.at(node)).collect()
 }
 
-async fn ask(app: &App, node: NodeId, within: Duration) -> Option<ProjectionList> {
-    if node == app.node_id {
-        return Some(projections::listing(app).await);
+async fn ask(
+    doctor: &Doctor,
+    server: &dyn Server,
+    node: NodeId,
+    within: Duration,
+) -> Option<ProjectionList> {
+    if node == doctor.router.node_id() {
+        return Some(server.list_views().await);
     }
-    activity::ask(app, node, MEMBER_PATH, within).await
+    doctor.queries.get_json(node, MEMBER_PATH, within).await
 }
 
 fn of_listing(listing: &ProjectionList) -> Vec<Finding> {
@@ -81,7 +91,7 @@ fn of_view(view: &ProjectionStatus) -> Vec<Finding> {
     named.chain(parked).collect()
 }
 
-pub(super) fn parked(name: &str, count: u64, skip_refusal: Option<&str>) -> Option<Finding> {
+pub(crate) fn parked(name: &str, count: u64, skip_refusal: Option<&str>) -> Option<Finding> {
     let detail = format!("parked events of the view `{name}`: {count}");
     let mut found = finding::VIEW_DEAD_LETTERS.found(detail).about(name);
     if let Some(refusal) = skip_refusal {
@@ -90,7 +100,7 @@ pub(super) fn parked(name: &str, count: u64, skip_refusal: Option<&str>) -> Opti
     (count > 0).then_some(found)
 }
 
-pub(super) fn stopped_rebuild(what: &str, cause: &str) -> Finding {
+pub(crate) fn stopped_rebuild(what: &str, cause: &str) -> Finding {
     finding::VIEW_STOPPED.found(format!("the rebuild of {what} has stopped: {cause}"))
 }
 

@@ -2,28 +2,27 @@
 
 use std::time::Duration;
 
+use phalanx_answers::doctor::Finding;
 use phalanx_answers::standby::{StandbyState, SwitchFinding, SwitchStatus};
 use phalanx_backup::switch::BOUNDARIES;
 
-use super::finding::{self, Finding, unchecked};
-use super::{Doctor, has_backup, is_serving};
-use crate::api::app::App;
+use crate::Doctor;
+use crate::finding::{self, unchecked};
 
 /// A standby that lags by more than this is reported. The bundled Prometheus alerts use the same limit.
 const MAX_LAG_S: f64 = 300.0;
 const MAX_SILENCE_S: f64 = 300.0;
 
-pub(super) async fn check(app: &App, within: Duration) -> Vec<Finding> {
-    if app.timeline.is_in_doubt() {
+pub(crate) async fn check(doctor: &Doctor, within: Duration) -> Vec<Finding> {
+    if doctor.timeline.is_in_doubt() {
         let detail = "this node waits to learn from its backup whether a standby has taken over";
         return vec![finding::CLUSTER_HELD.found(detail)];
     }
-    let has_source = app.doctor.as_ref().is_some_and(Doctor::has_source);
-    let applies = has_source || has_backup(app) || !is_serving(app);
-    let Some(switch) = app.switch.as_deref().filter(|_| applies) else {
+    let applies = doctor.settings.standby.is_on() || doctor.has_backup() || !doctor.is_serving();
+    if !applies {
         return Vec::new();
-    };
-    match Box::pin(switch.status(within)).await {
+    }
+    match Box::pin(doctor.switch.status(within)).await {
         Ok(status) => of_status(&status),
         Err(failure) => vec![unchecked("the standbys", failure)],
     }

@@ -1,30 +1,18 @@
 //! A member's checks of its own settings, policy, backup and views.
 
-use std::fmt;
-use std::sync::Arc;
-
-use http::StatusCode;
-use phalanx_actors::replay::determinism::StateDifferences;
+use phalanx_answers::doctor::Finding;
 use phalanx_answers::projections::{Activity, RebuildStatus, StoreRole, UnavailableView};
-use phalanx_auth::{Catalog, policy};
+use phalanx_auth::policy;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{AuthSettings, IssuerSettings, Settings};
 use phalanx_base::timeline::Mode;
-use phalanx_cluster::clock::ClusterClock;
-use phalanx_cluster::protocol::QueryResponse;
-use phalanx_erasure::LeftoverSearch;
-use phalanx_journal::Journal;
 use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::finding::{self, Finding, unchecked};
-use super::views::{parked, stopped_rebuild};
-use super::{health, time_limit};
-use crate::api::access::claims;
-use crate::api::admin::activity;
-use crate::api::admin::projections::{listing, skip_refusal};
-use crate::api::app::App;
+use crate::finding::{self, unchecked};
+use crate::views::{parked, stopped_rebuild};
+use crate::{Doctor, Server, health};
 
 /// The internal path that members query. No route serves it to clients.
 const MEMBER_PATH: &str = "/members/doctor";
@@ -32,118 +20,78 @@ const MEMBER_PATH: &str = "/members/doctor";
 const MAX_BACKUP_LAG_S: f64 = 60.0;
 
 /// A configuration hash, compared between members and never shown to clients.
-pub(super) type Digest = [u8; 32];
-
-/// The node state that the checks need.
-pub struct Doctor {
-    settings: Box<Settings>,
-    warnings: Vec<String>,
-    catalog: Box<dyn Fn() -> Catalog + Send + Sync>,
-    pub(super) leftovers: LeftoverSearch,
-    pub(super) journal: Journal,
-    pub(super) clock: Arc<ClusterClock>,
-    differences: StateDifferences,
-}
-
-impl Doctor {
-    /// `warnings` are the warnings from loading the settings. `catalog` returns the names that an access policy can
-    /// refer to.
-    pub fn new(
-        settings: &Settings,
-        warnings: Vec<String>,
-        catalog: impl Fn() -> Catalog + Send + Sync + 'static,
-        journal: Journal,
-        clock: Arc<ClusterClock>,
-        differences: StateDifferences,
-    ) -> Self {
-        Self {
-            settings: Box::new(settings.clone()),
-            warnings,
-            catalog: Box::new(catalog),
-            leftovers: LeftoverSearch::default(),
-            journal,
-            clock,
-            differences,
-        }
-    }
-
-    /// Whether the node's settings have `[standby]`.
-    pub(super) fn has_source(&self) -> bool {
-        self.settings.standby.is_on()
-    }
-}
-
-impl fmt::Debug for Doctor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Doctor")
-    }
-}
+pub(crate) type Digest = [u8; 32];
 
 /// The result of one member's checks of itself. It is sent between nodes as JSON.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct MemberReport {
-    pub(super) findings: Vec<Finding>,
-    pub(super) auth: Digest,
-    pub(super) policy: Option<Digest>,
+pub(crate) struct MemberReport {
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) auth: Digest,
+    pub(crate) policy: Option<Digest>,
     /// The names of the view stores that the member has open.
-    pub(super) stores: Vec<String>,
+    pub(crate) stores: Vec<String>,
 }
 
-pub(super) async fn ask(app: &App, node: NodeId) -> Option<MemberReport> {
-    if node == app.node_id {
-        return examine(app).await;
+pub(crate) async fn ask(
+    doctor: &Doctor,
+    server: &dyn Server,
+    node: NodeId,
+) -> Option<MemberReport> {
+    if node == doctor.router.node_id() {
+        return Some(examine(doctor, server).await);
     }
-    activity::ask(app, node, MEMBER_PATH, time_limit(app)).await
+    doctor
+        .queries
+        .get_json(node, MEMBER_PATH, doctor.time_limit())
+        .await
 }
 
-/// Runs one of this node's checks at another member's request. Returns `None` if `target` is the path of none.
-pub(crate) async fn answer_member(app: &App, target: &str) -> Option<QueryResponse> {
+/// Runs one of this node's checks at another member's request, and returns its JSON; `None` if `target` names no check.
+pub async fn answer_member(doctor: &Doctor, server: &dyn Server, target: &str) -> Option<Vec<u8>> {
     let body = match target {
-        MEMBER_PATH => serde_json::to_vec(&Box::pin(examine(app)).await?),
-        health::MEMBER_PATH => serde_json::to_vec(&health::examine(app)?),
-        super::views::MEMBER_PATH => serde_json::to_vec(&Box::pin(listing(app)).await),
+        MEMBER_PATH => serde_json::to_vec(&Box::pin(examine(doctor, server)).await),
+        health::MEMBER_PATH => serde_json::to_vec(&health::examine(doctor, server)),
+        crate::views::MEMBER_PATH => serde_json::to_vec(&server.list_views().await),
         _ => return None,
     };
-    Some(QueryResponse {
-        status: StatusCode::OK.as_u16(),
-        headers: Vec::new(),
-        body: body.ok()?.into(),
-    })
+    body.ok()
 }
 
-async fn examine(app: &App) -> Option<MemberReport> {
-    let doctor = app.doctor.as_ref()?;
-    let mut findings = of_settings(&doctor.settings, app.timeline.facts().lacks_policy());
+async fn examine(doctor: &Doctor, server: &dyn Server) -> MemberReport {
+    let mut findings = of_settings(&doctor.settings, doctor.timeline.facts().lacks_policy());
     for warning in &doctor.warnings {
         findings.push(finding::SETTINGS_WARNING.found(warning));
     }
-    let authenticator = app.callers.authenticator.as_ref();
+    let authenticator = doctor.authenticator.as_ref();
     let review = authenticator.map(|it| it.review(&(doctor.catalog)()));
     for warning in review.iter().flat_map(|it| &it.warnings) {
         findings.push(finding::POLICY_WARNING.found(warning));
     }
-    findings.extend(of_leader_zones(app, &doctor.settings.cluster.leader_zones));
-    findings.extend(of_calls(app, doctor));
-    for name in app.modules.iter().flat_map(|it| it.impure()) {
+    findings.extend(of_leader_zones(
+        doctor,
+        &doctor.settings.cluster.leader_zones,
+    ));
+    findings.extend(of_calls(doctor));
+    for name in doctor.modules.impure() {
         let detail = format!(
             "a command of the module `{name}` had another result in a fresh instance, so all its commands are now \
              repeated, which is slow"
         );
         findings.push(finding::MODULE_IMPURE.found(detail).about(&name));
     }
-    findings.extend(of_contexts(app));
+    findings.extend(of_contexts(doctor));
     for difference in doctor.differences.list() {
         findings.push(finding::STATES_DIFFER.found(difference));
     }
-    findings.extend(of_backup(app).await);
-    findings.extend(of_views(app).await);
-    findings.extend(of_view_definitions(app));
-    Some(MemberReport {
+    findings.extend(of_backup(doctor).await);
+    findings.extend(of_views(doctor, server).await);
+    findings.extend(of_view_definitions(server));
+    MemberReport {
         findings,
         auth: auth_digest(&doctor.settings.auth),
         policy: review.map(|it| it.digest),
-        stores: app.views.directory().stores.keys().cloned().collect(),
-    })
+        stores: doctor.views.directory().stores.keys().cloned().collect(),
+    }
 }
 
 fn of_settings(settings: &Settings, lacks_policy: bool) -> Vec<Finding> {
@@ -180,8 +128,8 @@ fn auth_digest(auth: &AuthSettings) -> Digest {
     policy::digest(json!([auth.is_on(), issuers]).to_string().as_bytes())
 }
 
-fn of_leader_zones(app: &App, preferred: &[String]) -> Vec<Finding> {
-    let zones = app.manager.zones();
+fn of_leader_zones(doctor: &Doctor, preferred: &[String]) -> Vec<Finding> {
+    let zones = doctor.manager.zones();
     let mut findings = Vec::new();
     for zone in preferred {
         if !zones.values().any(|it| it == zone) {
@@ -194,11 +142,8 @@ fn of_leader_zones(app: &App, preferred: &[String]) -> Vec<Finding> {
     findings
 }
 
-fn of_contexts(app: &App) -> Vec<Finding> {
-    let Some(modules) = &app.modules else {
-        return Vec::new();
-    };
-    let mut findings = Vec::new();
+fn of_contexts(doctor: &Doctor) -> Vec<Finding> {
+    let (modules, mut findings) = (&doctor.modules, Vec::new());
     for name in modules.unbounded() {
         let detail = format!(
             "the module `{name}` is from an earlier release, so it reaches every module's data, and all of its own is open"
@@ -208,14 +153,15 @@ fn of_contexts(app: &App) -> Vec<Finding> {
     for (name, detail) in modules.unmet_imports() {
         findings.push(finding::IMPORT_UNMET.found(detail).about(&name));
     }
-    for (name, detail) in modules.unlisted(&claims::sources(app)) {
+    let claims = doctor.authenticator.as_ref().map(|it| it.claim_sources());
+    for (name, detail) in modules.unlisted(&claims.unwrap_or_default()) {
         findings.push(finding::MODULE_UNLISTED.found(detail).about(&name));
     }
     findings
 }
 
-fn of_calls(app: &App, doctor: &Doctor) -> Vec<Finding> {
-    let (types, mut findings) = (app.router.current_types(), Vec::new());
+fn of_calls(doctor: &Doctor) -> Vec<Finding> {
+    let (types, mut findings) = (doctor.router.current_types(), Vec::new());
     for name in types.call_names() {
         if let Some(endpoint) = types.call(name).and_then(|it| it.missing_endpoint())
             && doctor.settings.node.roles.contains(&Role::Command)
@@ -237,13 +183,13 @@ fn of_calls(app: &App, doctor: &Doctor) -> Vec<Finding> {
     findings
 }
 
-pub(super) async fn of_backup(app: &App) -> Option<Finding> {
+pub(crate) async fn of_backup(doctor: &Doctor) -> Option<Finding> {
     // A standby has no backup until it is promoted.
-    if app.timeline.mode() == Mode::Standby {
+    if doctor.timeline.mode() == Mode::Standby {
         return None;
     }
     // Use half of the time limit, so that the report arrives before the requesting member times out.
-    let status = match app.backup.as_ref()?.status(time_limit(app) / 2).await {
+    let status = match doctor.backup.status(doctor.time_limit() / 2).await {
         Ok(status) => status,
         Err(failure) => return Some(unchecked("the backup", failure)),
     };
@@ -261,12 +207,12 @@ pub(super) async fn of_backup(app: &App) -> Option<Finding> {
     is_unread.then(|| unchecked("the backup", "a leader has not read the backup store yet"))
 }
 
-async fn of_views(app: &App) -> Vec<Finding> {
+async fn of_views(doctor: &Doctor, server: &dyn Server) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for UnavailableView { name, reason, .. } in listing(app).await.unavailable {
+    for UnavailableView { name, reason, .. } in server.list_views().await.unavailable {
         findings.push(unchecked(format!("the view `{name}`"), reason));
     }
-    for (name, views) in &app.views.directory().stores {
+    for (name, views) in &doctor.views.directory().stores {
         let store = views.standing();
         if matches!(store.state, StoreRole::Starting | StoreRole::Away) {
             let reason = store.reason.as_deref().unwrap_or("it has not answered yet");
@@ -279,7 +225,7 @@ async fn of_views(app: &App) -> Vec<Finding> {
         views.look();
         for view in views.statuses() {
             let what = format!("the view `{}`", view.name);
-            let refusal = skip_refusal(app, &view.name);
+            let refusal = server.skip_refusal(&view.name);
             findings.extend(parked(&view.name, view.dead_letters, refusal.as_deref()));
             findings.extend(view.rebuild.as_ref().and_then(|it| of_rebuild(&what, it)));
             if view.differs && view.rebuild.is_none() {
@@ -303,8 +249,8 @@ fn of_rebuild(what: &str, rebuild: &RebuildStatus) -> Option<Finding> {
     Some(stopped_rebuild(what, rebuild.failure.as_ref()?))
 }
 
-fn of_view_definitions(app: &App) -> Vec<Finding> {
-    let (_, types, views) = app.current();
+fn of_view_definitions(server: &dyn Server) -> Vec<Finding> {
+    let (types, views) = server.definitions();
     let mut findings = Vec::new();
     for view in &views {
         for kind in view.aggregate_types() {

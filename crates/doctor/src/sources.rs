@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use phalanx_answers::doctor::Finding;
 use phalanx_answers::sources::{SourceState, SourceStatus};
 use tokio::time::timeout;
 
-use super::finding::{self, Finding, unchecked};
-use super::{is_drill, is_serving};
-use crate::api::app::App;
+use crate::Doctor;
+use crate::finding::{self, unchecked};
 
 /// A source that lags by more messages is reported. The alert rules use the same limit.
 const MAX_LAG_MESSAGES: u64 = 10_000;
 
 /// Finds the sources that cannot make progress.
-pub(super) async fn check_health(app: &App, within: Duration) -> Vec<Finding> {
-    check_each(app, within, |source| {
+pub(crate) async fn check_health(doctor: &Doctor, within: Duration) -> Vec<Finding> {
+    check_each(doctor, within, |source| {
         let (kind, state) = match source.state {
             SourceState::Failing => (finding::SOURCE_FAILING, "is failing"),
             SourceState::Stopped => (finding::SOURCE_STOPPED, "has stopped"),
@@ -28,11 +28,11 @@ pub(super) async fn check_health(app: &App, within: Duration) -> Vec<Finding> {
 }
 
 /// Finds the sources that are paused, are far behind, or have parked messages.
-pub(super) async fn check_backlog(app: &App, within: Duration) -> Vec<Finding> {
-    check_each(app, within, |source| {
+pub(crate) async fn check_backlog(doctor: &Doctor, within: Duration) -> Vec<Finding> {
+    check_each(doctor, within, |source| {
         let (what, mut findings) = (format!("the source `{}`", source.name), Vec::new());
         let is_paused = source.state == SourceState::Paused;
-        if is_paused && !is_drill(app) {
+        if is_paused && !doctor.is_drill() {
             // The reason also names the messages that the broker has dropped meanwhile.
             let reason = source.reason.as_deref().unwrap_or("the reason is unknown");
             findings.push(finding::SOURCE_PAUSED.found(format!("{what} is paused ({reason})")));
@@ -54,17 +54,17 @@ pub(super) async fn check_backlog(app: &App, within: Duration) -> Vec<Finding> {
 }
 
 async fn check_each(
-    app: &App,
+    doctor: &Doctor,
     within: Duration,
     check: impl Fn(&SourceStatus) -> Vec<Finding>,
 ) -> Vec<Finding> {
-    let Some(outbox) = app.outbox.as_ref().filter(|_| is_serving(app)) else {
+    if !doctor.is_serving() {
         return Vec::new();
-    };
+    }
     let named = |source: &SourceStatus| {
         Vec::from_iter(check(source).into_iter().map(|it| it.about(&source.name)))
     };
-    match timeout(within, Box::pin(outbox.sources.list())).await {
+    match timeout(within, Box::pin(doctor.outbox.sources.list())).await {
         Ok(Ok(sources)) => sources.iter().flat_map(named).collect(),
         Ok(Err(error)) => vec![unchecked("the sources", error)],
         Err(_) => vec![unchecked("the sources", "timed out")],
