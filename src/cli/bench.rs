@@ -1,48 +1,13 @@
-//! The load generator behind `phalanx bench URL`.
-//!
-//! It uses as little CPU as possible, because it usually shares cores with the server. Its HTTP
-//! client is minimal: HTTP/1.1 keep-alive, with or without TLS, responses with a length. It talks to
-//! the server only over HTTP, so any server with the same command URLs can be measured for
-//! comparison.
-//!
-//! Invariant: every request started in the measured window is reported exactly once, as a success,
-//! a refusal or a connection error. Slow requests are never dropped. The servers have seen exactly
-//! the requests reported as sent, except those being written when their connection broke.
-
-mod args;
-mod builtin;
-mod choice;
-mod client;
-mod connection;
-mod effects;
-mod pacer;
-mod plan;
-mod progress;
-mod report;
-mod response;
-mod route;
-mod run;
-mod setup;
-mod stats;
-mod table;
-mod target;
-mod template;
-mod workload;
-
-#[cfg(test)]
-mod tests;
+//! `phalanx bench URL`: chooses a workload of the load generator, runs it, and sets the exit code.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use phalanx_cluster::membership::advice::ClusterStatus;
+use phalanx_load::{Args, BenchError, ConnectOptions, Pairs, Plan, effects};
 
-use self::args::Args;
-use self::choice::Pairs;
-use self::plan::Plan;
-use self::run::BenchError;
 use super::ask::Node;
-use super::client::NodeUrl;
+use super::client::{self, NodeUrl};
 use super::{build_info, settings};
 
 const BUILD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -91,11 +56,20 @@ impl Arguments {
             self.args.urls.push(self.node.url);
         }
         warn_of_unoptimised_builds(&self.args.urls);
+        self.args.client = match client::authorization() {
+            Ok(authorization) => ConnectOptions {
+                authorization,
+                drill_header: client::drill_header(),
+                ca_file: client::ca_file(),
+            },
+            Err(error) => return super::output::unusable(&error),
+        };
+        let json = self.args.json;
         if let Some(pairs) = self.transfers {
-            return run_plan(Plan::transfers(self.args, pairs));
+            return run_plan(Plan::transfers(self.args, pairs), json);
         }
         if !self.effects {
-            return run_plan(Plan::new(self.args));
+            return run_plan(Plan::new(self.args), json);
         }
         match effects::measure(&self.args, self.idle_timers) {
             Ok(report) => super::output::result(report.as_bytes()),
@@ -129,7 +103,7 @@ fn warn_of_unoptimised_builds(urls: &[String]) {
 ///
 /// The exit code is 0 when every answer was an expected one, 1 when something unexpected happened
 /// (it is named on standard error) and 2 when the arguments make no sense.
-fn run_plan(plan: Result<Plan, BenchError>) -> ExitCode {
+fn run_plan(plan: Result<Plan, BenchError>, json: bool) -> ExitCode {
     let plan = match plan {
         Ok(plan) => plan,
         Err(error) => {
@@ -137,15 +111,14 @@ fn run_plan(plan: Result<Plan, BenchError>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let json = plan.args.json;
-    let report = match run::measure(plan) {
+    let report = match phalanx_load::measure(plan) {
         Ok(report) => report,
         Err(error) => {
             eprintln!("phalanx bench: {error}");
             return ExitCode::from(1);
         }
     };
-    if let Err(error) = table::print(&report, json) {
+    if let Err(error) = report.print(json) {
         eprintln!("phalanx bench: failed to write the report: {error}");
         return ExitCode::from(1);
     }

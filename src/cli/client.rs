@@ -150,26 +150,15 @@ pub(crate) fn send(
     page.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Returns the prefix of every request URL: the [`origin`] of `url`, followed by its path (a proxy's prefix) without a
+/// Returns the prefix of every request URL: the origin of `url`, followed by its path (a proxy's prefix) without a
 /// trailing slash. `None` if `url` is invalid, or its path starts with the API's own `/v1`.
 fn base(url: &str) -> Option<String> {
     let (scheme, rest) = url.trim().split_once("://")?;
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let prefix = path.trim_end_matches('/');
     let is_prefix = !prefix.contains(['?', '#', ' ']) && prefix.split('/').nth(1) != Some("v1");
-    let origin = origin(&format!("{scheme}://{authority}"))?;
+    let origin = http_client::origin(&format!("{scheme}://{authority}"))?;
     is_prefix.then(|| origin + prefix)
-}
-
-/// Normalizes an HTTP or HTTPS URL to `scheme://host[:port]`. `None` if the URL is invalid, or has a user name, a query
-/// or a path other than `/`.
-pub(crate) fn origin(url: &str) -> Option<String> {
-    let (scheme, rest) = url.trim().split_once("://")?;
-    let scheme = scheme.to_ascii_lowercase();
-    let authority = rest.strip_suffix('/').unwrap_or(rest);
-    let is_plain = !authority.contains('@') && authority.parse::<http::uri::Authority>().is_ok();
-    (is_plain && matches!(scheme.as_str(), "http" | "https"))
-        .then(|| format!("{scheme}://{authority}"))
 }
 
 fn failed(
@@ -345,19 +334,6 @@ mod tests {
         assert_eq!(base("https://a/b/c/").as_deref(), Some("https://a/b/c"));
         for bad in ["http://a/v1", "http://a/v1/cluster", "http://a/b?c", "a/b"] {
             assert_eq!(base(bad), None, "{bad}");
-        }
-    }
-
-    #[test]
-    fn only_origins_are_taken() {
-        assert_eq!(origin("http://a:81/").as_deref(), Some("http://a:81"));
-        assert_eq!(
-            origin("http://[::1]:81").as_deref(),
-            Some("http://[::1]:81")
-        );
-        assert_eq!(origin("HTTPS://a").as_deref(), Some("https://a"));
-        for bad in ["a:81", "ftp://a", "http://", "http://a/b", "http://u@a"] {
-            assert_eq!(origin(bad), None, "{bad}");
         }
     }
 }

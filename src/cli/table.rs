@@ -7,25 +7,6 @@ use serde_json::{Value, json};
 
 use super::output::printable;
 
-/// A column's alignment and width in characters. A cell that exceeds the width is not truncated.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Column {
-    Left(usize),
-    Right(usize),
-}
-
-/// One row, without trailing spaces.
-pub(crate) fn row(columns: &[Column], cells: &[impl AsRef<str>]) -> String {
-    let padded = cells.iter().map(AsRef::as_ref).zip(columns);
-    let line: String = padded
-        .map(|(cell, column)| match *column {
-            Column::Left(width) => format!("{cell:<width$}"),
-            Column::Right(width) => format!("{cell:>width$}"),
-        })
-        .collect();
-    line.trim_end().to_owned()
-}
-
 /// Appends rows under a header, each column as wide as its widest cell.
 pub(crate) fn table(text: &mut String, header: &[&str], rows: Vec<Vec<String>>) {
     const GAP: usize = 2;
@@ -33,13 +14,17 @@ pub(crate) fn table(text: &mut String, header: &[&str], rows: Vec<Vec<String>>) 
     let mut all: Vec<Vec<String>> = vec![head];
     let escaped = |cells: Vec<String>| cells.iter().map(|cell| printable(cell)).collect();
     all.extend(rows.into_iter().map(escaped));
-    let column = |index: usize| {
+    let width = |index: usize| {
         let cells = all.iter().filter_map(|cells| cells.get(index));
-        Column::Left(cells.map(|cell| cell.chars().count()).max().unwrap_or(0) + GAP)
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0) + GAP
     };
-    let columns: Vec<Column> = (0..header.len()).map(column).collect();
+    let widths: Vec<usize> = (0..header.len()).map(width).collect();
     for cells in &all {
-        text.push_str(&row(&columns, cells));
+        let padded = cells.iter().zip(&widths);
+        let line: String = padded
+            .map(|(cell, &width)| format!("{cell:<width$}"))
+            .collect();
+        text.push_str(line.trim_end());
         text.push('\n');
     }
 }

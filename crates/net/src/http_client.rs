@@ -42,6 +42,17 @@ pub enum HttpClientError {
     Tls(#[from] rustls::Error),
 }
 
+/// Normalizes an HTTP or HTTPS URL to `scheme://host[:port]`. `None` if the URL is invalid, or has a user name, a query
+/// or a path other than `/`.
+pub fn origin(url: &str) -> Option<String> {
+    let (scheme, rest) = url.trim().split_once("://")?;
+    let scheme = scheme.to_ascii_lowercase();
+    let authority = rest.strip_suffix('/').unwrap_or(rest);
+    let is_plain = !authority.contains('@') && authority.parse::<http::uri::Authority>().is_ok();
+    (is_plain && matches!(scheme.as_str(), "http" | "https"))
+        .then(|| format!("{scheme}://{authority}"))
+}
+
 /// Builds a client that trusts only `ca_file` if given, or else the system's CAs.
 pub fn build<B>(
     ca_file: Option<&Path>,
@@ -114,4 +125,22 @@ fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
         None => error.source(),
     };
     error.downcast_ref().or_else(|| tls_error(cause?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_origins_are_taken() {
+        assert_eq!(origin("http://a:81/").as_deref(), Some("http://a:81"));
+        assert_eq!(
+            origin("http://[::1]:81").as_deref(),
+            Some("http://[::1]:81")
+        );
+        assert_eq!(origin("HTTPS://a").as_deref(), Some("https://a"));
+        for bad in ["a:81", "ftp://a", "http://", "http://a/b", "http://u@a"] {
+            assert_eq!(origin(bad), None, "{bad}");
+        }
+    }
 }

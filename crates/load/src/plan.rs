@@ -20,7 +20,7 @@ const MAX_URLS: usize = 100;
 
 /// A validated benchmark configuration.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// The arguments as given.
     pub(super) args: Args,
     /// One per URL.
@@ -45,9 +45,9 @@ pub(crate) struct WeightedCommand {
 
 impl Plan {
     /// Checks the arguments and resolves the URL.
-    pub(super) fn new(args: Args) -> Result<Self, BenchError> {
+    pub fn new(args: Args) -> Result<Self, BenchError> {
         check(&args)?;
-        let targets = args.urls.iter().map(|url| Target::parse(url));
+        let targets = args.urls.iter().map(|url| Target::parse(url, &args.client));
         let targets = targets.collect::<Result<_, _>>()?;
         let builtin = builtin_of(&args)?;
         let aggregates = u32::try_from(args.aggregates).map_err(|_| too_many_aggregates())?;
@@ -68,7 +68,7 @@ impl Plan {
     }
 
     /// Plans transfers between the accounts of one partition.
-    pub(super) fn transfers(mut args: Args, pairs: Pairs) -> Result<Self, BenchError> {
+    pub fn transfers(mut args: Args, pairs: Pairs) -> Result<Self, BenchError> {
         if args.aggregates < 2 {
             let why = "--transfers needs at least 2 --aggregates";
             return Err(BenchError::Arguments(why.to_owned()));

@@ -105,8 +105,8 @@ impl Workload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::bench::args::Args;
-    use crate::cli::bench::choice::Pairs;
+    use crate::args::Args;
+    use crate::choice::Pairs;
     use clap::Parser;
 
     fn requests(extra: &[&str], client: usize) -> Vec<String> {

@@ -11,10 +11,9 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::args::Args;
-use super::connection::{Connection, ExchangeError};
+use super::connection::{self, Connection, ExchangeError, GetError};
 use super::run::BenchError;
 use super::target::Target;
-use crate::cli::client;
 
 const BATCH_COMMANDS: u64 = 100;
 /// The size of a connection's read buffer: large enough for the whole reply to a batch.
@@ -24,13 +23,13 @@ const LATENESS_BUCKET: &str = "phalanx_timer_lateness_seconds_bucket{le=\"";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum EffectsBenchError {
+pub enum EffectsBenchError {
     #[error(transparent)]
     Arguments(#[from] BenchError),
     #[error(transparent)]
     Exchange(#[from] ExchangeError),
     #[error(transparent)]
-    Request(#[from] client::RequestError),
+    Request(#[from] GetError),
     #[error("failed to start the load generator: {0}")]
     Runtime(#[from] std::io::Error),
     #[error("a request was answered with {0}")]
@@ -59,8 +58,8 @@ struct Bench<'a> {
 
 /// Runs all phases and returns the report. Before the timer phase, creates `idle_timers` extra timers that stay
 /// pending throughout.
-pub(super) fn measure(args: &Args, idle_timers: u64) -> Result<String> {
-    let targets = args.urls.iter().map(|url| Target::parse(url));
+pub fn measure(args: &Args, idle_timers: u64) -> Result<String> {
+    let targets = args.urls.iter().map(|url| Target::parse(url, &args.client));
     let bench = Bench {
         args,
         targets: targets.collect::<std::result::Result<_, _>>()?,
@@ -72,9 +71,9 @@ pub(super) fn measure(args: &Args, idle_timers: u64) -> Result<String> {
     runtime.block_on(bench.open_accounts())?;
     let [deposits, batched, transfers] = runtime.block_on(Box::pin(bench.rates()))?;
     runtime.block_on(bench.set_idle_timers(idle_timers))?;
-    let before = bench.lateness()?;
+    let before = runtime.block_on(bench.lateness())?;
     let fired = runtime.block_on(bench.fire_timers())?;
-    let p99 = quantile(&before, &bench.lateness()?, 0.99);
+    let p99 = quantile(&before, &runtime.block_on(bench.lateness())?, 0.99);
     if args.json {
         let report = json!({
             "deposits_per_second": deposits,
@@ -268,10 +267,10 @@ impl Bench<'_> {
     }
 
     /// The bounds and cumulative counts of the lateness histogram, summed over the nodes.
-    fn lateness(&self) -> Result<Vec<(f64, f64)>> {
+    async fn lateness(&self) -> Result<Vec<(f64, f64)>> {
         let mut sums: Vec<(f64, f64)> = Vec::new();
-        for url in &self.args.urls {
-            let page = client::get(url, "/metrics", self.args.timeout)?;
+        for target in &self.targets {
+            let page = connection::get(target, "/metrics", self.args.timeout).await?;
             for (bound, count) in String::from_utf8_lossy(&page).lines().filter_map(bucket) {
                 match sums
                     .iter_mut()

@@ -5,8 +5,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use super::plan::Plan;
+use super::report::table::thousands;
 use super::stats::Live;
-use super::table::thousands;
 
 const PRINT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -3,6 +3,8 @@
 //!
 //! Every failure is named and counted. Field names are stable and end in their unit.
 
+pub(super) mod table;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ pub(crate) struct Measured {
 
 /// The outcome of a run.
 #[derive(Debug, Clone, Serialize)]
-pub(super) struct Report {
+pub struct Report {
     /// The measured nodes.
     pub(super) nodes: Vec<Node>,
     /// How requests were spread over the nodes: `any`, `leader` or `other`.
@@ -77,7 +79,7 @@ pub(super) struct Report {
     /// The generator's resource usage.
     pub(super) generator: Generator,
     /// One message per kind of unexpected outcome, such as an error status. The run has failed unless this is empty.
-    pub(super) unexpected: Vec<String>,
+    pub unexpected: Vec<String>,
 }
 
 /// A measured node.
@@ -338,7 +340,7 @@ fn ratio(value: u64, divisor: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::bench::workload::Kind;
+    use crate::workload::Kind;
     use clap::Parser;
     use tokio::time::Instant;
 

@@ -13,10 +13,12 @@ use phalanx_net::status::ShardList;
 
 use super::args::{Args, Route};
 use super::choice::Random;
+use super::connection;
+use super::plan::Plan;
 use super::response::leader_hint;
-use super::run::BenchError;
+use super::run::{BenchError, in_runtime};
+use super::target::Target;
 use super::template::{NUMBER_DIGITS, put_decimal};
-use crate::cli::ask::Node;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -37,17 +39,18 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// Fetches the node ids and shard leaders; `None` for `--route any`.
-    pub(super) fn ask(args: &Args) -> Result<Option<Self>, BenchError> {
+    pub(super) fn ask(plan: &Plan) -> Result<Option<Self>, BenchError> {
+        let args = &plan.args;
         if args.route == Route::Any {
             return Ok(None);
         }
-        let mut members: Vec<ClusterStatus> = args
-            .urls
+        let mut members: Vec<ClusterStatus> = plan
+            .targets
             .iter()
-            .map(|url| get::<ClusterStatus>(url, "/v1/cluster", args.timeout))
+            .map(|target| get::<ClusterStatus>(target, "/v1/cluster", args.timeout))
             .collect::<Result<_, BenchError>>()?;
         let nodes: Vec<u64> = members.iter().map(|it| it.view.node).collect();
-        let mut directory = Self::new(args.route, &nodes, leaders(args)?)?;
+        let mut directory = Self::new(args.route, &nodes, leaders(plan)?)?;
         let boundaries = members.pop().map(|it| it.boundaries).unwrap_or_default();
         let layout = Layout::with_boundaries(directory.shards(), boundaries);
         directory.boundary_shard = layout.shard_of_type(&args.aggregate_type);
@@ -108,8 +111,8 @@ impl Directory {
     }
 
     /// Counts the shards whose leader has changed since the run began.
-    pub(super) fn moved(&self, args: &Args) -> Result<u64, BenchError> {
-        let now = leaders(args)?;
+    pub(super) fn moved(&self, plan: &Plan) -> Result<u64, BenchError> {
+        let now = leaders(plan)?;
         let moved = self.leaders.iter().zip(&now).filter(|(a, b)| a != b);
         Ok(moved.count() as u64)
     }
@@ -182,17 +185,18 @@ impl TargetPicker {
 }
 
 /// Returns each shard's leader according to the first URL. Polls until every shard has one, up to `--timeout`.
-fn leaders(args: &Args) -> Result<Vec<u64>, BenchError> {
-    let url = args.urls.first().map_or("", String::as_str);
+fn leaders(plan: &Plan) -> Result<Vec<u64>, BenchError> {
+    // The arguments require a URL.
+    let (args, target) = (&plan.args, &plan.targets[0]);
     let deadline = Instant::now() + args.timeout;
     loop {
-        let mut shards = get::<ShardList>(url, "/v1/shards", args.timeout)?.shards;
+        let mut shards = get::<ShardList>(target, "/v1/shards", args.timeout)?.shards;
         shards.sort_by_key(|shard| shard.shard);
         let leaders: Option<Vec<u64>> = shards.iter().map(|shard| shard.leader).collect();
         match leaders {
             Some(leaders) if !leaders.is_empty() => return Ok(leaders),
             _ if Instant::now() >= deadline => {
-                let why = format!("{url} reports a shard without a leader");
+                let why = format!("{} reports a shard without a leader", args.urls[0]);
                 return Err(BenchError::Route(why));
             }
             _ => std::thread::sleep(REFRESH_INTERVAL),
@@ -201,16 +205,15 @@ fn leaders(args: &Args) -> Result<Vec<u64>, BenchError> {
 }
 
 fn get<T: serde::de::DeserializeOwned>(
-    url: &str,
+    target: &Target,
     path: &str,
-    timeout: Duration,
+    time_limit: Duration,
 ) -> Result<T, BenchError> {
-    let node = Node {
-        timeout,
-        ..Node::new(url, false)
-    };
-    node.get(path).map(|it| it.value).map_err(|error| {
+    let body = in_runtime(connection::get(target, path, time_limit))?.map_err(|error| {
         BenchError::Route(format!("{error} (`--route any` does not look up leaders)"))
+    })?;
+    serde_json::from_slice(&body).map_err(|error| {
+        BenchError::Route(format!("{}{path} cannot be read: {error}", target.host))
     })
 }
 

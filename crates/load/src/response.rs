@@ -17,7 +17,7 @@ pub(crate) struct Head {
 
 /// A reply that the generator cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub(crate) enum BadResponse {
+pub enum BadResponse {
     /// The first line is not an HTTP/1 status line.
     #[error("the status line is not HTTP/1")]
     StatusLine,

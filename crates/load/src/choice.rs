@@ -56,7 +56,7 @@ pub(crate) enum Choice {
 
 /// How the two accounts of a transfer are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Pairs {
+pub enum Pairs {
     /// Any two, each chosen by `--distribution`.
     Any,
     /// Every transfer is to or from the first account.

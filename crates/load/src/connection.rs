@@ -24,9 +24,12 @@ use super::target::Target;
 /// code.
 const BUFFER_BYTES: usize = 16 * 1024;
 
+/// The largest body of a [`get`].
+const PAGE_BYTES: usize = 64 << 20;
+
 /// Why an exchange did not end in a reply.
 #[derive(Debug, Error)]
-pub(crate) enum ExchangeError {
+pub enum ExchangeError {
     #[error("failed to connect: {0}; is a node running there?")]
     Connect(#[source] io::Error),
     /// The connection was not made in time.
@@ -78,6 +81,51 @@ async fn connect(target: &Target) -> io::Result<Box<dyn Stream>> {
     };
     let handshake = TlsConnector::from(Arc::clone(config)).connect(name.clone(), socket);
     Ok(Box::new(Box::pin(handshake).await?))
+}
+
+/// Why a [`get`] gave no body.
+#[derive(Debug, Error)]
+pub enum GetError {
+    #[error("request to {url} failed: {source}")]
+    Exchange { url: String, source: ExchangeError },
+    #[error("{url} answers {status}: {text}")]
+    Status {
+        url: String,
+        status: u16,
+        text: String,
+    },
+}
+
+/// Sends `GET path` on a connection of its own, and returns the body. It is for lookups outside the measurement.
+pub(super) async fn get(
+    target: &Target,
+    path: &str,
+    time_limit: Duration,
+) -> Result<Vec<u8>, GetError> {
+    let (host, headers) = (&target.host, &target.common_headers);
+    let scheme = if target.tls.is_some() {
+        "https"
+    } else {
+        "http"
+    };
+    let url = format!("{scheme}://{host}");
+    let failed = |source| GetError::Exchange {
+        url: url.clone(),
+        source,
+    };
+    let connection = Connection::open(target, time_limit).await.map_err(failed)?;
+    let mut connection = connection.with_buffer(PAGE_BYTES);
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
+    let head = connection
+        .exchange(request.as_bytes(), Instant::now())
+        .await;
+    match head.map_err(failed)?.status {
+        200..300 => Ok(connection.body().to_vec()),
+        status => {
+            let text = String::from_utf8_lossy(connection.body()).into_owned();
+            Err(GetError::Status { url, status, text })
+        }
+    }
 }
 
 /// A connected socket.

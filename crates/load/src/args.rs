@@ -5,15 +5,17 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use phalanx_base::util::duration;
 
+use super::target::ConnectOptions;
+
 /// Measure a node (or any server with the same URLs) under load.
 ///
 /// If an option is given twice, the last one wins.
 #[derive(Debug, Clone, Parser)]
 #[command(args_override_self = true)]
-pub(super) struct Args {
+pub struct Args {
     /// Server address, such as `http://127.0.0.1:8080`; give several for a cluster.
     #[arg(required = true, value_name = "URL")]
-    pub(super) urls: Vec<String>,
+    pub urls: Vec<String>,
 
     /// Which node receives each request.
     #[arg(long, value_enum, default_value_t = Route::Any)]
@@ -128,11 +130,15 @@ pub(super) struct Args {
 
     /// Print the report as JSON on standard output.
     #[arg(long)]
-    pub(super) json: bool,
+    pub json: bool,
 
     /// Do not print a progress line every second.
     #[arg(long)]
     pub(super) quiet: bool,
+
+    /// Set by the caller, from the options that all its commands share.
+    #[arg(skip)]
+    pub client: ConnectOptions,
 }
 
 /// When a request begins.

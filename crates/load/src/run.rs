@@ -27,7 +27,7 @@ const START_DELAY: Duration = Duration::from_millis(20);
 
 /// Why a run could not be made.
 #[derive(Debug, Error)]
-pub(super) enum BenchError {
+pub enum BenchError {
     /// The arguments contradict each other or are out of range.
     #[error("{0}")]
     Arguments(String),
@@ -62,7 +62,7 @@ pub(super) enum BenchError {
 ///
 /// # Errors
 /// When the aggregates cannot be prepared or a thread cannot be spawned. The server's errors go in the report instead.
-pub(super) fn measure(plan: Plan) -> Result<Report, BenchError> {
+pub fn measure(plan: Plan) -> Result<Report, BenchError> {
     let plan = Arc::new(plan);
     let live = Arc::new(Live::default());
     if !plan.args.skip_setup {
@@ -71,7 +71,7 @@ pub(super) fn measure(plan: Plan) -> Result<Report, BenchError> {
     if plan.args.view.is_some() {
         in_runtime(await_view(&plan))?;
     }
-    let directory = Directory::ask(&plan.args)?.map(Arc::new);
+    let directory = Directory::ask(&plan)?.map(Arc::new);
     let start = Instant::now() + START_DELAY;
     let window = Window {
         start,
@@ -118,7 +118,7 @@ pub(super) fn measure(plan: Plan) -> Result<Report, BenchError> {
     let unsent = schedule.map_or(0, |schedule| schedule.unsent());
     let requests = live.total();
     let leaders_moved = directory
-        .map(|directory| directory.moved(&plan.args))
+        .map(|directory| directory.moved(&plan))
         .transpose()?;
     Ok(Report::new(
         &plan,
@@ -243,7 +243,7 @@ fn spawn<T: Send + 'static>(
         .map_err(|error| BenchError::Thread(error.to_string()))
 }
 
-fn in_runtime<T>(work: impl Future<Output = T>) -> Result<T, BenchError> {
+pub(super) fn in_runtime<T>(work: impl Future<Output = T>) -> Result<T, BenchError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

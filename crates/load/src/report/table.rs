@@ -3,34 +3,23 @@
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
-use super::report::{Latency, Part, Report};
-use crate::cli::table::Column::{self, Left, Right};
-use crate::cli::table::row;
+use super::{Latency, Part, Report};
 
-/// Table columns: name, count, rate and five latencies.
-const COLUMNS: [Column; 8] = [
-    Left(20),
-    Right(12),
-    Right(12),
-    Right(10),
-    Right(10),
-    Right(10),
-    Right(10),
-    Right(10),
-];
-
-pub(crate) fn print(report: &Report, json: bool) -> io::Result<()> {
-    let mut text = if json {
-        serde_json::to_string_pretty(report).map_err(io::Error::other)?
-    } else {
-        render(report)
-    };
-    if !text.ends_with('\n') {
-        text.push('\n');
+impl Report {
+    /// Prints the report to standard output.
+    pub fn print(&self, json: bool) -> io::Result<()> {
+        let mut text = if json {
+            serde_json::to_string_pretty(self).map_err(io::Error::other)?
+        } else {
+            render(self)
+        };
+        if !text.ends_with('\n') {
+            text.push('\n');
+        }
+        let mut out = io::stdout().lock();
+        out.write_all(text.as_bytes())?;
+        out.flush()
     }
-    let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes())?;
-    out.flush()
 }
 
 /// A number with commas between thousands.
@@ -58,7 +47,7 @@ fn render(report: &Report) -> String {
         "p99.9",
         "max",
     ];
-    lines.push(row(&COLUMNS, &header));
+    lines.push(row(header));
     for (name, part) in [
         ("commands", &report.commands),
         ("reads", &report.reads),
@@ -163,8 +152,13 @@ fn latency_row(first: [&str; 3], latency: &Latency) -> String {
         latency.max_us,
     ]
     .map(time);
-    let cells: Vec<String> = first.map(str::to_owned).into_iter().chain(times).collect();
-    row(&COLUMNS, &cells)
+    let [name, count, rate] = first;
+    let [p50, p90, p99, p99_9, max] = &times;
+    row([name, count, rate, p50, p90, p99, p99_9, max])
+}
+
+fn row([name, count, rate, p50, p90, p99, p99_9, max]: [&str; 8]) -> String {
+    format!("{name:<20}{count:>12}{rate:>12}{p50:>10}{p90:>10}{p99:>10}{p99_9:>10}{max:>10}")
 }
 
 fn counts<K: ToString>(name: &str, all: &std::collections::BTreeMap<K, u64>) -> String {
