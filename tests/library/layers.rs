@@ -1,13 +1,14 @@
-//! Checks the direction of imports inside each crate, and the number of files per folder.
+//! Checks the direction of imports inside each crate, the number of files per folder, and each crate's size.
 //!
 //! The test reads the source text. It follows every path that starts with `crate`, `self` or
 //! `super`, and skips comments, unit tests and imports that exist only for documentation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const MAX_FILES_PER_FOLDER: usize = 20;
+const MAX_LINES_PER_CRATE: usize = 30_000;
 
 /// Top-level modules that are exempt from layering.
 const NOT_LAYERS: &[&str] = &["facade", "lib", "test_peers", "tests"];
@@ -97,21 +98,36 @@ fn source_files() -> Vec<PathBuf> {
     files
 }
 
-/// The code of a file without its comments and without items for tests or documentation.
+/// The lines of a file without items for tests or documentation.
 /// Relies on rustfmt: a top-level item ends on an unindented line that ends with `;` or `}`.
-fn product_code(source: &str) -> String {
-    let mut code = String::new();
+fn product_lines(source: &str) -> Vec<&str> {
+    let mut lines = Vec::new();
     let mut is_skipped = false;
     for line in source.lines() {
         if line == "#[cfg(test)]" || line == "#[cfg(doc)]" {
             is_skipped = true;
         } else if is_skipped {
             is_skipped = line.starts_with(' ') || !line.ends_with([';', '}']);
-        } else if !line.trim_start().starts_with("//") {
-            code.extend([line, "\n"]);
+        } else {
+            lines.push(line);
         }
     }
-    code
+    lines
+}
+
+/// The Rust files that are not tests, with their text.
+fn product_files() -> impl Iterator<Item = (PathBuf, String)> {
+    let is_product = |file: &PathBuf| {
+        let module = file.with_extension("");
+        let is_test = module
+            .iter()
+            .any(|part| part == "tests" || part == "golden");
+        !is_test && file.extension().is_some_and(|it| it == "rs")
+    };
+    source_files().into_iter().filter(is_product).map(|file| {
+        let source = fs::read_to_string(repository().join(&file)).expect("a source file");
+        (file, source)
+    })
 }
 
 /// The folder with the `lib.rs` of the crate that holds `path`.
@@ -156,7 +172,9 @@ fn read_tree<'a>(text: &'a str, base: &Path, found: &mut Vec<PathBuf>) -> &'a st
 
 /// A module's imports from its own crate, as paths from the repository's root.
 fn imports(module: &Path, source: &str) -> Vec<PathBuf> {
-    let code = product_code(source);
+    let mut lines = product_lines(source);
+    lines.retain(|line| !line.trim_start().starts_with("//"));
+    let code = lines.join("\n");
     let mut found = Vec::new();
     let mut rest = code.as_str();
     while let Some(start) = rest.find(|c: char| c.is_alphanumeric() || c == '_') {
@@ -173,18 +191,14 @@ fn imports(module: &Path, source: &str) -> Vec<PathBuf> {
 /// Every import as (module, imported path), except those of tests and of [`NOT_LAYERS`].
 fn all_imports() -> Vec<(PathBuf, PathBuf)> {
     let mut all = Vec::new();
-    for file in source_files() {
+    for (file, source) in product_files() {
         let module = file.with_extension("");
-        let is_test = module
-            .iter()
-            .any(|part| part == "tests" || part == "golden");
         let is_root = NOT_LAYERS
             .iter()
             .any(|root| module == crate_root(&module).join(root));
-        if is_test || is_root || file.extension().is_none_or(|extension| extension != "rs") {
+        if is_root {
             continue;
         }
-        let source = fs::read_to_string(repository().join(&file)).expect("a source file");
         all.extend(
             imports(&module, &source)
                 .into_iter()
@@ -264,6 +278,16 @@ fn no_source_folder_is_too_wide() {
             folder.display()
         );
     }
+}
+
+#[test]
+fn no_crate_is_too_large() {
+    let mut sizes = BTreeMap::<PathBuf, usize>::new();
+    for (file, source) in product_files() {
+        *sizes.entry(crate_root(&file).to_owned()).or_default() += product_lines(&source).len();
+    }
+    sizes.retain(|_, lines| *lines > MAX_LINES_PER_CRATE);
+    assert!(sizes.is_empty(), "move a job out of {sizes:?}");
 }
 
 #[test]
