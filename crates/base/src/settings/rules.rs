@@ -133,12 +133,14 @@ fn texts(settings: &Settings, found: &mut Vec<Violation>) {
             "`node.data_dir` must not be empty".to_owned(),
         ));
     }
-    if settings.node.data_dir.to_str().is_none() {
-        found.push(Violation::new(
-            &["node.data_dir"],
-            "`node.data_dir` must be valid UTF-8".to_owned(),
-        ));
-    }
+    settings.clone().visit_paths("", &mut |key, path| {
+        if path.to_str().is_none() {
+            found.push(Violation::new(
+                &[key],
+                format!("`{key}` must be valid UTF-8"),
+            ));
+        }
+    });
     if let Err(reason) = StoreAddress::parse(&settings.projections.store.0) {
         found.push(Violation::new(
             &["projections.store"],
