@@ -77,8 +77,9 @@ impl ClientOptions {
                 (text, file.display().to_string())
             }
             None => match std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty()) {
+                // It may hold a file's bytes. What does not decode is refused below, as an empty token.
                 Some(text) => (
-                    text.to_string_lossy().into_owned(),
+                    phalanx_actors::text::decode(text.as_encoded_bytes()).unwrap_or_default(),
                     TOKEN_VARIABLE.to_owned(),
                 ),
                 None => return Ok(None),

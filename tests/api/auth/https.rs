@@ -245,6 +245,7 @@ fn every_command_takes_a_token_and_a_ca() {
     };
     let ca = ["--ca", "ca.crt"];
     assert_eq!(status(&ca, &token("ops")).0, 0);
+    assert_eq!(status(&ca, &format!("\u{feff}{}", token("ops"))).0, 0);
     for ((code, said), expected, words) in [
         (status(&ca, ""), 1, "--token-file"),
         (status(&ca, &token("ada")), 1, "`operate`"),
