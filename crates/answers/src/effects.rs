@@ -4,10 +4,15 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use crate::AnyObject;
+
+/// Reads `null` as a body, since only an absent one is erased.
+fn even_null<'de, D: Deserializer<'de>>(body: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Deserialize::deserialize(body).map(Some)
+}
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct EffectPage {
@@ -42,7 +47,11 @@ pub struct Effect {
     /// The name of the command or call, or `transaction:NAME`.
     pub command: String,
     /// Absent if it holds an erased aggregate's data.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "even_null",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(with = "AnyObject")]
     pub body: Option<Box<RawValue>>,
     pub timer: Option<String>,

@@ -87,6 +87,10 @@ pub(super) trait ParkedWork {
             table(&mut text, &["ID", "PARKED AT", "REASON"], rows);
         }
         // An effect has `id` and `reason` among its details too, and a JSON value keeps one of each.
+        let items = serde_json::to_value(items).map_err(|error| Failure::Incomplete {
+            why: format!("failed to parse a parked item: {error}"),
+            body: None,
+        })?;
         Ok(Report::new(text, json!({"parked": items}).to_string()))
     }
 

@@ -18,6 +18,7 @@ use super::completed;
 use crate::api::app::App;
 use crate::api::extract::{AppState, NoQuery};
 use crate::api::query_proxy;
+use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
 
@@ -97,7 +98,10 @@ async fn ask_member(app: &App, name: &str) -> Result<Option<ProjectionStatus>, B
     };
     let (_, answer) = query_proxy::ask(app, &query, QueryTarget::Any).await?;
     match StatusCode::from_u16(answer.status) {
-        Ok(StatusCode::OK) => Ok(serde_json::from_slice(&answer.body).ok()),
+        Ok(StatusCode::OK) => serde_json::from_slice(&answer.body).map_err(|error| {
+            let detail = format!("failed to parse a member's answer: {error}");
+            Box::new(Problem::new(Code::Internal, detail))
+        }),
         Ok(StatusCode::NOT_FOUND) => Ok(None),
         _ => Err(Box::new(Problem::parse(&answer.body))),
     }
