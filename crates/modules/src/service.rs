@@ -117,10 +117,10 @@ impl LeaderService for Modules {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_answers::modules::ReasonCode;
     use serde::de::DeserializeOwned;
 
     use super::*;
-    use crate::compatibility::ReasonCode;
 
     #[track_caller]
     fn pinned<T: Serialize + DeserializeOwned>(json: &str) {

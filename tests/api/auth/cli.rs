@@ -84,7 +84,7 @@ fn a_new_token_is_added_to_a_policy_in_utf_16() {
     let (code, token, said) = outcome(command.args(["token", "new", "--policy", "policy.toml"]));
 
     assert_eq!(code, 0, "{said}");
-    let whoami = bearing(token.trim(), Request::get("/v1/whoami"));
+    let whoami = Request::get("/v1/whoami").bearer(token.trim());
     wait::until("the token works", SOON, || {
         (secured.node.send(&whoami).status == 200).then_some(())
     });
