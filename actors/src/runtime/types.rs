@@ -143,7 +143,7 @@ impl TypeRegistry {
             return Err(RegistrationError::Taken { name });
         }
         let description = describe::<A>()?;
-        let typed = DynType::new(Arc::new(Native::<A>::new()), &description);
+        let typed = DynType::new(Arc::new(Native::<A>::default()), &description);
         self.types
             .insert(name, (Arc::new(description), Arc::new(typed)));
         // `get_mut` always succeeds, because only `with_modules` clones the `Arc`, after all registrations.
@@ -210,7 +210,7 @@ impl TypeRegistry {
         if self.hidden.contains_key(name) {
             return Err(RegistrationError::Taken { name });
         }
-        let typed = DynType::new(Arc::new(Native::<A>::new()), &describe::<A>()?);
+        let typed = DynType::new(Arc::new(Native::<A>::default()), &describe::<A>()?);
         self.hidden.insert(name, Arc::new(typed));
         Ok(())
     }

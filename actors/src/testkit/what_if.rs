@@ -36,7 +36,10 @@ pub fn what_if<A: Aggregate>(
         .min(history.len());
     let before = given::<A>(history[..shared].iter().cloned());
     let fork = u64::try_from(shared).unwrap_or(u64::MAX);
-    let (rules, state) = (Native::<A>::new(), DynState::new(before.state().clone()));
+    let (rules, state) = (
+        Native::<A>::default(),
+        DynState::new(before.state().clone()),
+    );
     let mut branch =
         Branch::new(&rules, state, fork, inserted).unwrap_or_else(|broken| panic!("{broken:?}"));
     for (sequence, event) in (fork + 1..).zip(&history[shared..]) {

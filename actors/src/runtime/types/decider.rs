@@ -189,7 +189,7 @@ pub(crate) trait Decider: Rules {
 impl<A: Aggregate> Decider for Native<A> {
     fn with_reactors(&self, types: &TypeRegistry) -> Option<Arc<dyn Decider>> {
         let reactors = types.reactors::<A>()?;
-        let mut rules = Self::new();
+        let mut rules = Self::default();
         rules.reactors = Some(reactors);
         Some(Arc::new(rules))
     }

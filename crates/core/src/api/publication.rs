@@ -235,7 +235,7 @@ impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
             if folded.is_some_and(|folded: &Replayed<A::State>| folded.sequence == sequence) {
                 return Ok(cached);
             }
-            let folded = states::before(&Native::<A>::new(), journal, shard, record).await?;
+            let folded = states::before(&Native::<A>::default(), journal, shard, record).await?;
             // From here on the mapping folds a copy in place, which is cheaper than a shared copy for each event.
             let folded: Replayed<A::State> = Replayed::clone(&folded).map(DynState::into_inner);
             Ok(Some(Box::new(folded) as AnyState))

@@ -34,7 +34,7 @@ impl StateHash {
     /// # Errors
     /// When the state cannot be represented.
     pub fn of<A: Aggregate>(state: &A::State) -> Result<Self, CodecError> {
-        let version = Native::<A>::new().state_version();
+        let version = Native::<A>::default().state_version();
         Ok(Self::of_bytes(version, &encode(state, 0)?))
     }
 

@@ -137,7 +137,7 @@ impl Subscriptions {
     fn add<A: Aggregate>(mut self, only: Option<Vec<&'static str>>, handler: HandlerFn<A>) -> Self {
         let typed = Typed::<A> { only, handler };
         self.handlers.push((A::TYPE, Arc::new(typed)));
-        self.rules.push(Arc::new(Native::<A>::new()));
+        self.rules.push(Arc::new(Native::<A>::default()));
         self
     }
 
@@ -151,9 +151,9 @@ impl Subscriptions {
             }),
             storable: skipped::check_state::<A::State>(),
         });
-        let handler = StateHandler::new(Arc::new(Native::<A>::new()), row);
+        let handler = StateHandler::new(Arc::new(Native::<A>::default()), row);
         self.handlers.push((A::TYPE, Arc::new(handler)));
-        self.rules.push(Arc::new(Native::<A>::new()));
+        self.rules.push(Arc::new(Native::<A>::default()));
         self.per_aggregate()
     }
 }

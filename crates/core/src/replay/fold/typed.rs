@@ -54,14 +54,14 @@ impl<A: Aggregate> Folded<A> {
     /// When the state does not round-trip.
     pub fn to_snapshot(&self) -> Result<Vec<u8>, CodecError> {
         let replayed = self.replayed(self.state.clone());
-        replayed.to_snapshot(&Native::<A>::new())
+        replayed.to_snapshot(&Native::<A>::default())
     }
 
     /// Decodes a snapshot. Returns `None` if it is damaged, has another state version or shape, or makes the
     /// domain's code fail.
     #[must_use]
     pub fn from_snapshot(bytes: &[u8]) -> Option<Self> {
-        Replayed::from_snapshot(&Native::<A>::new(), bytes).map(Self::of)
+        Replayed::from_snapshot(&Native::<A>::default(), bytes).map(Self::of)
     }
 
     /// Folds the stream's next record, up to sequence number `until`.
@@ -72,7 +72,7 @@ impl<A: Aggregate> Folded<A> {
     pub fn fold(&mut self, record: &Record, until: u64) -> Result<(), LoadError> {
         let state = std::mem::take(&mut self.state);
         let mut replayed = self.replayed(state);
-        let folded = replayed.fold(&Native::<A>::new(), std::slice::from_ref(record), until);
+        let folded = replayed.fold(&Native::<A>::default(), std::slice::from_ref(record), until);
         *self = Self::of(replayed);
         folded
     }
@@ -89,7 +89,7 @@ pub async fn load<A: Aggregate>(
     stream: &StreamName,
     bound: Bound,
 ) -> Result<(Folded<A>, u64), LoadError> {
-    let (replayed, at) = replay(&Native::<A>::new(), journal, shard, stream, bound).await?;
+    let (replayed, at) = replay(&Native::<A>::default(), journal, shard, stream, bound).await?;
     Ok((Folded::of(replayed), at))
 }
 
@@ -100,7 +100,7 @@ pub async fn load<A: Aggregate>(
 pub fn decode_events<A: Aggregate>(
     view: &RecordView<'_>,
 ) -> Result<Vec<Upcast<A::Event>>, CodecError> {
-    Native::<A>::new().decode_typed(view)
+    Native::<A>::default().decode_typed(view)
 }
 
 /// The last event of a hidden aggregate's record.

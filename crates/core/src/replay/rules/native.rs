@@ -33,8 +33,8 @@ pub struct Native<A: Aggregate> {
     pub state_constraints: &'static Constraints,
 }
 
-impl<A: Aggregate> Native<A> {
-    pub fn new() -> Self {
+impl<A: Aggregate> Default for Native<A> {
+    fn default() -> Self {
         Self {
             schema: evolution::schema_of::<A>(),
             reactors: None,
@@ -43,7 +43,9 @@ impl<A: Aggregate> Native<A> {
             state_constraints: Constraints::of::<A::State>(),
         }
     }
+}
 
+impl<A: Aggregate> Native<A> {
     /// Like [`Rules::decode_all`], without boxing the events.
     pub(crate) fn decode_typed(
         &self,
