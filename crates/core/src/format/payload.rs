@@ -2,7 +2,7 @@
 //!
 //! bincode is compact but not self-describing, so it cannot read back some values that it writes:
 //! `serde_json::Value`, `flatten`, `skip_serializing_if`, tagged and untagged enums. These are
-//! stored as MessagePack with field names, after [`MARKER`].
+//! stored as MessagePack with field names, after `MARKER`.
 //!
 //! Invariant: a value is stored only in an encoding in which it has just round-tripped unchanged.
 

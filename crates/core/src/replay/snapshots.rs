@@ -18,7 +18,7 @@ use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
 use crate::format::state_hash::StateHash;
 
-/// The newest usable snapshot within `bound`. The caller must [check](ends_in) it against the stream.
+/// The newest usable snapshot within `bound`. The caller must check it against the stream, with `ends_in`.
 pub async fn nearest(
     rules: &dyn Rules,
     journal: &dyn Journal,

@@ -1,4 +1,4 @@
-//! Discovers a type's serialized structure by [probing](super::probe) its `Deserialize` implementation, one nested
+//! Discovers a type's serialized structure by probing its `Deserialize` implementation, one nested
 //! field or variant at a time.
 
 use std::alloc::Layout;
