@@ -78,7 +78,8 @@ export async function inBrowser(scenario) {
     open: (address) => page.goto(`${base}#/${address}`),
     see: (text, within = page) => within.getByText(text).first().waitFor(),
     card: (name) => page.getByRole("region", { name, exact: true }),
-    press: (name, within = page) => within.getByRole("button", { name, exact: true }).click(),
+    // A button ignores clicks while its action runs, and a refresh may give it its next label before that ends.
+    press: (name, within = page) => within.getByRole("button", { name, exact: true }).and(page.locator(":not([aria-busy])")).click(),
     follow: (name, within = page) => within.getByRole("link", { name, exact: true }).first().click(),
     fill: (name, text) => page.getByLabel(name, { exact: true }).fill(text),
     choose: (name, option) => page.getByLabel(name, { exact: true }).selectOption(option),
